@@ -33,6 +33,8 @@ install_for() {
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" websockets::"*) $tools kubelet kube-apiserver ;;
         *" flags::access::upstream::"*) $tools etcd-3.6 kube-apiserver ;;
+        *" clouds::aws::"*) $tools aws-cloud-controller-manager moto ;;
+        *" clouds::"*::*) $tools fakecloud kubelet ;;
         *" clients::keycloak::"*) $tools keycloak ;;
         *" clients::test_clusters::kube_api_test_"*) $tools kube-api-test kube-apiserver ;;
         *" clients::test_clusters::"*) $tools python-clients gatekeeper-chart ;;

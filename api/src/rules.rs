@@ -8,6 +8,7 @@
 
 pub mod certificates;
 pub mod clock;
+pub mod cloud;
 pub mod conditions;
 pub mod container;
 pub mod container_status;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use corten_api::rules::cloud::is_leaving;
 use corten_api::rules::ingress::{
     HTTP_PORT, HTTPS_PORT, class_of, is_built_in, is_labelled, open_ports, runs_on,
 };
@@ -130,15 +131,16 @@ pub(crate) fn listening_nodes(nodes: &Cache<Node>) -> Vec<Arc<Node>> {
     listening
 }
 
+/// Whether the node's ingress takes new connections.
 fn listens(node: &Node) -> bool {
-    is_ready(node) && !open_ports(node).is_empty()
+    is_ready(node) && !is_leaving(node) && !open_ports(node).is_empty()
 }
 
 /// The addresses of the ready nodes whose ingress listens on `port`: the lowest ones of each family.
 pub(crate) fn addresses(nodes: &[Arc<Node>], port: u16) -> BTreeSet<IpAddr> {
     let listening = nodes
         .iter()
-        .filter(|node| is_ready(node) && open_ports(node).contains(&port));
+        .filter(|node| listens(node) && open_ports(node).contains(&port));
     let all: BTreeSet<IpAddr> = listening
         .flat_map(|node| external_addresses(node))
         .collect();

@@ -154,7 +154,7 @@ impl HostSettings {
 
     /// The wildcard address on which a server listens in all of the cluster's IP families: `::` if the cluster has
     /// IPv6, and `0.0.0.0` otherwise.
-    fn wildcard(&self) -> IpAddr {
+    pub(crate) fn wildcard(&self) -> IpAddr {
         self.networks
             .pods
             .of(Family::V6)

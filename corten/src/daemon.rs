@@ -20,6 +20,8 @@ use anyhow::{Context as _, Result};
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::options::ListOptions;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cluster::roles::Role;
@@ -52,9 +54,12 @@ pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
         tracing::error!("cannot issue certificates: {error:#}");
     }
     let client = installation.client();
+    let client = client.map_err(|error| certificates::explain(&installation, error))?;
+    let own = ListOptions::default().fields(&format!("metadata.name={}", installation.host.name));
     let context = Context {
         units: installation.units(),
-        client: client.map_err(|error| certificates::explain(&installation, error))?,
+        own_node: Cache::start(&client, CacheOptions::all().select(own), &shutdown),
+        client,
         installation: Arc::new(installation),
         admin: AdminServer::new("host"),
         shutdown,

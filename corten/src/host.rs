@@ -307,7 +307,7 @@ pub fn settings(
         identities::scheduler(),
         identities::controllers(),
         identities::node_client(&name),
-        identities::node_serving(&name, ip),
+        identities::node_serving(&name, [ip.to_string()]),
     ])?;
     Ok(HostSettings {
         root: "/".into(),

@@ -22,7 +22,10 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use corten_api::rules::ip::PerFamily;
+use corten_api::rules::cloud;
+use corten_api::rules::ip::{PerFamily, is_routable};
+use corten_node_agent::config::CloudProvider;
+use corten_node_agent::node::Registration;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::cluster::Networks;
@@ -46,6 +49,18 @@ pub struct HostOptions {
     /// [default: the source address of the default route]
     #[arg(long, value_name = "IP")]
     node_ip: Option<PerFamily<IpAddr>>,
+    /// Address at which clients outside the cluster reach this host, as behind 1:1 NAT; for dual stack one per IP family,
+    /// separated by a comma
+    #[arg(long, value_name = "IP", value_parser = parse_external_ips)]
+    node_external_ip: Option<PerFamily<IpAddr>>,
+    /// Whether you install a cloud controller manager. `init` sets this for the cluster, and `join` for this host alone
+    /// [default: the cluster's, or none]
+    #[arg(long, value_name = "PROVIDER")]
+    cloud_provider: Option<CloudProvider>,
+    /// The cloud's name for this machine, such as hcloud://1234 or aws:///eu-west-1a/i-0123. Without it, the cloud
+    /// controller manager looks for a machine with the node's name.
+    #[arg(long, value_name = "ID", value_parser = parse_provider_id)]
+    provider_id: Option<String>,
     /// Let ordinary pods run on this server.
     #[arg(long)]
     no_taint: bool,
@@ -83,6 +98,12 @@ impl HostOptions {
             previous_ip: None,
             is_ip_detected: self.node_ip.is_none(),
             secondary_ip: ips.secondary(),
+            external_ips: self
+                .node_external_ip
+                .map(|ips| ips.to_vec())
+                .unwrap_or_default(),
+            cloud_provider: None,
+            provider_id: self.provider_id.clone(),
             kind,
             has_kubelet: false,
             manager: if systemd {
@@ -104,6 +125,19 @@ impl HostOptions {
             machine: Machine::detect(ips.primary()),
         })
     }
+}
+
+fn parse_external_ips(text: &str) -> Result<PerFamily<IpAddr>> {
+    let ips: PerFamily<IpAddr> = text.parse().map_err(|error| anyhow::anyhow!("{error}"))?;
+    ensure!(
+        ips.iter().all(|ip| is_routable(*ip)),
+        "other machines cannot reach this host at such an address"
+    );
+    Ok(ips)
+}
+
+fn parse_provider_id(text: &str) -> Result<String, String> {
+    corten_node_agent::node::check_provider_id(text).map(|()| text.to_owned())
 }
 
 fn parse_milli(text: &str) -> Result<i64> {
@@ -221,6 +255,9 @@ async fn finish(
     };
     installation.advance(Stage::Installed)?;
     progress("node", &outcome);
+    for hint in cloud_hints(installation).await {
+        progress("cloud", &hint);
+    }
     if installation.host.tainted {
         let name = &installation.host.name;
         let untaint = format!("kubectl taint node {name} node-role.kubernetes.io/control-plane-");
@@ -237,6 +274,38 @@ async fn finish(
         );
     }
     Ok(())
+}
+
+/// What the settings of this host say about its Node.
+fn registration(installation: &Installation) -> Result<Registration> {
+    let agent = host::render::node_agent_config(installation)?;
+    Registration::new(&agent, &agent.node_ips).map_err(anyhow::Error::msg)
+}
+
+/// What the operator must know about this host's Node and its cloud. The installation does not wait for the cloud
+/// controller manager, which is a pod and so needs a node first.
+async fn cloud_hints(installation: &Installation) -> Vec<String> {
+    let name = &installation.host.name;
+    let mut hints = Vec::new();
+    let read = async { anyhow::Ok(installation.client()?.get::<Node>("", name).await?) };
+    if let (Ok(node), Ok(registration)) = (Box::pin(read).await, registration(installation)) {
+        if cloud::has_taint(&node, cloud::TAINT_UNINITIALIZED) {
+            hints.push(format!(
+                "{name} takes ordinary pods once a cloud controller manager has initialized it (docs/guides/clouds.md)"
+            ));
+        }
+        hints.extend(
+            registration
+                .provider_id_mismatch(&node)
+                .map(|text| corten_why::printable(&text)),
+        );
+    }
+    if installation.host.cloud_provider == Some(CloudProvider::External) {
+        hints.push(
+            "the cluster has no cloud provider, so its overlay and its LoadBalancer Services stay as they are".to_owned(),
+        );
+    }
+    hints
 }
 
 /// Waits until this host's Node is Ready or lacks only a CNI provider. Returns a line that tells the operator which is

@@ -7,6 +7,7 @@ mod backup;
 mod bad_input;
 mod chart;
 mod clients;
+mod clouds;
 mod cni;
 mod configuration;
 mod console;

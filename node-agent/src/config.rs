@@ -18,6 +18,14 @@ pub struct Config {
     pub node_name: String,
     /// The IP addresses of the node. If empty, the address of the default route's interface is used.
     pub node_ips: Vec<IpAddr>,
+    /// The IP addresses at which clients outside the cluster reach the node, as behind 1:1 NAT. They become the Node's
+    /// addresses of type ExternalIP. A cloud controller manager replaces them with its own.
+    pub node_external_ips: Vec<IpAddr>,
+    /// `external` if a cloud controller manager initializes the Node and owns its addresses, or else `none`.
+    pub cloud_provider: CloudProvider,
+    /// The cloud's name for this machine, such as `hcloud://1234`. If empty, a cloud controller manager may set it. A Node
+    /// keeps its first provider ID for ever.
+    pub provider_id: String,
     /// Labels that the Node gets when it registers.
     pub node_labels: BTreeMap<String, String>,
     /// Taints put on the node when it first registers, as `key=value:Effect`.
@@ -173,6 +181,24 @@ pub struct Config {
     pub telemetry: TelemetryConfig,
 }
 
+/// Whether a cloud controller manager looks after the nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum CloudProvider {
+    /// There is no cloud controller manager.
+    #[default]
+    None,
+    /// A cloud controller manager, which you install, initializes each Node and owns its addresses.
+    External,
+}
+
+impl CloudProvider {
+    /// Whether there is no cloud controller manager.
+    pub fn is_none(&self) -> bool {
+        *self == Self::None
+    }
+}
+
 /// The kubelet's `imagePullCredentialsVerificationPolicy`: which images on the node are open to all its pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VerificationPolicy {
@@ -206,6 +232,9 @@ impl Default for Config {
         Self {
             node_name: String::new(),
             node_ips: Vec::new(),
+            node_external_ips: Vec::new(),
+            cloud_provider: CloudProvider::None,
+            provider_id: String::new(),
             node_labels: BTreeMap::new(),
             register_taints: Vec::new(),
             data_dir: "/var/lib/corten/node".into(),

@@ -4,20 +4,20 @@ mod disks;
 mod events;
 mod lease;
 mod object;
+mod registration;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::cloud;
 use corten_api::rules::ip::pod_cidrs;
 use corten_api::rules::node_admission::Capacity;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Changes};
-use corten_client::events::Recorder;
+use corten_client::events::{EventKind, Recorder};
 use corten_client::options::{ListOptions, Patch};
 use corten_client::{Client, Error, Revision};
 use k8s_openapi::api::core::v1::{Node, NodeStatus, ObjectReference};
-use serde_json::json;
 use tokio::sync::watch;
 
 use crate::devices::{self, Resources};
@@ -27,13 +27,18 @@ use crate::host::pressure::Pressures;
 use crate::traits::{ImageService, PodNetwork};
 
 pub use disks::DiskMonitor;
-pub use object::taints;
+pub use registration::{Registration, check_provider_id, taints};
 
 /// How often the Node's status is checked. The status is written if it has changed.
 const CHECK: Duration = Duration::from_secs(10);
 /// How often the Node's status is written even if it has not changed.
 const REPORT: Duration = Duration::from_secs(300);
+/// How long a Node may wait for a cloud controller manager before it gets an event, and how often that event is repeated.
+const CLOUD_CHECK: Duration = Duration::from_secs(60);
 
+/// The message of the event about a Node that waits for a cloud controller manager.
+const UNINITIALIZED: &str = "No cloud controller manager has initialized this node, so it takes no ordinary pods. Either none runs, or the cloud \
+    does not know this machine by the node's name, provider ID and address.";
 /// The message of the Node's Ready condition while the host shuts down. The kubelet uses the same text
 /// (`pkg/kubelet/nodeshutdown/nodeshutdown_manager_linux.go`).
 const SHUTTING_DOWN: &str = "node is shutting down";
@@ -44,9 +49,8 @@ const NOT_READY: &str = "KubeletNotReady";
 pub struct NodeReporter {
     pub client: Client,
     pub name: String,
-    pub labels: std::collections::BTreeMap<String, String>,
-    pub taints: Vec<k8s_openapi::api::core::v1::Taint>,
-    pub addresses: Vec<IpAddr>,
+    /// The labels, taints, addresses and provider ID that the settings give the Node.
+    pub registration: Registration,
     /// Port of the HTTPS server.
     pub port: u16,
     pub capacity: Capacity,
@@ -98,6 +102,7 @@ impl NodeReporter {
         tokio::join!(
             disks.run(self.client.clone(), self.name.clone(), shutdown.clone()),
             self.keep_status(shutdown.clone()),
+            self.warn_about_cloud(shutdown.clone()),
             lease::keep(
                 self.client.clone(),
                 self.name.clone(),
@@ -108,12 +113,13 @@ impl NodeReporter {
         );
     }
 
-    /// Creates the Node, or updates the labels of an existing Node. Labels and taints that others have set are kept.
+    /// Creates the Node, or brings an existing Node up to date with the settings. Labels and taints that others have set are kept.
     async fn register(&self, wanted: Node) -> Result<Node, Error> {
         match self.client.create(&wanted).await {
             Ok(node) => Ok(node),
             Err(error) if error.is_already_exists() => {
-                let patch = json!({"metadata": {"labels": wanted.metadata.labels}});
+                let existing = self.client.get("", &self.name).await?;
+                let patch = self.registration.patch(&existing);
                 self.client
                     .patch("", &self.name, &Patch::Strategic(patch))
                     .await
@@ -130,8 +136,35 @@ impl NodeReporter {
             "the Node was deleted; registering it again"
         );
         let mut wanted = object::node(self);
-        deleted.inspect(|deleted| object::inherit(&mut wanted, deleted));
+        deleted.inspect(|deleted| registration::inherit(&mut wanted, deleted));
         self.register(wanted).await
+    }
+
+    /// Records an event from time to time while the Node waits for a cloud controller manager, or has the provider ID of
+    /// another machine.
+    async fn warn_about_cloud(&self, shutdown: Shutdown) {
+        let mut was_uninitialized = false;
+        loop {
+            let node = self.seen.borrow().clone().unwrap_or_default();
+            let warn = |reason, message| {
+                let regarding = event_reference(&self.name);
+                self.recorder
+                    .record(regarding, EventKind::Warning, reason, message);
+            };
+            let is_uninitialized = cloud::has_taint(&node, cloud::TAINT_UNINITIALIZED);
+            if was_uninitialized && is_uninitialized {
+                warn("NotInitializedByCloud", UNINITIALIZED.to_owned());
+            }
+            was_uninitialized = is_uninitialized;
+            if let Some(message) = self.registration.provider_id_mismatch(&node) {
+                warn("ProviderIDMismatch", message);
+            }
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                () = tokio::time::sleep(CLOUD_CHECK) => {}
+            }
+        }
     }
 
     async fn keep_status(&self, shutdown: Shutdown) {

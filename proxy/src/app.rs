@@ -15,7 +15,7 @@ use corten_client::object::Target;
 use corten_proxy_core::services::slices::{BY_SERVICE, service_of};
 use futures::future::BoxFuture;
 use hickory_proto::rr::Name;
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::watch;
@@ -24,6 +24,7 @@ use crate::announce::{Announcer, HostAddresses};
 use crate::config::{Config, Part};
 use crate::dns::{self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of};
 use crate::host;
+use crate::services::node_health::{Freshness, NodeHealth};
 use crate::services::sync::Sync;
 
 /// Why the proxy could not start.
@@ -118,17 +119,11 @@ impl Proxy {
         Box::pin(async move {
             let config = &self.config;
             self.prepare_host(&shutdown).await?;
-            if let Some(addr) = config.healthz_bind_address {
-                let bind = |source| StartError::Bind {
-                    what: "health",
-                    addr,
-                    source,
-                };
-                self.admin
-                    .serve(addr, None, shutdown.clone())
-                    .await
-                    .map_err(bind)?;
-            }
+            let own = format!("metadata.name={}", self.node);
+            let own = CacheOptions::all()
+                .select(corten_client::options::ListOptions::default().fields(&own));
+            let nodes = Cache::start(&self.client, own, &shutdown);
+            let freshness = self.serve_health(&nodes, &shutdown).await?;
             let services = Cache::<Service>::start(
                 &self.client,
                 CacheOptions::all().index(BY_CLUSTER_IP, cluster_ip_of),
@@ -142,13 +137,11 @@ impl Proxy {
             let dns = self.start_dns(&services, &slices, &shutdown).await?;
             let (synced, seen) = watch::channel(!config.runs(Part::Services));
             self.add_checks(seen);
-            let own = format!("metadata.name={}", self.node);
-            let own = CacheOptions::all()
-                .select(corten_client::options::ListOptions::default().fields(&own));
             let sync = Sync {
                 table: config.table().to_owned(),
                 node: self.node.clone(),
-                nodes: Cache::start(&self.client, own, &shutdown),
+                nodes,
+                freshness,
                 scopes: config.scopes(),
                 services,
                 slices,
@@ -167,6 +160,40 @@ impl Proxy {
             }
             Ok(())
         })
+    }
+
+    /// Opens the health port, if one is configured. A proxy that implements Services answers the checks of load balancers
+    /// there, and everything else only on loopback. Returns the handle through which the sync loop reports to those checks.
+    async fn serve_health(
+        &self,
+        nodes: &Cache<Node>,
+        shutdown: &Shutdown,
+    ) -> Result<Freshness, StartError> {
+        let config = &self.config;
+        let freshness = Freshness::default();
+        let Some(addr) = config.healthz_bind_address else {
+            return Ok(freshness);
+        };
+        let mut admin = self.admin.clone();
+        if config.runs(Part::Services) {
+            let scopes = config.scopes();
+            let health = NodeHealth {
+                node: self.node.clone(),
+                nodes: nodes.clone(),
+                families: scopes.iter().map(|scope| scope.family()).collect(),
+                freshness: freshness.clone(),
+                had_rules: crate::services::sync::has_tables(config.table(), &scopes),
+            };
+            admin = admin.with_public_pages(move |path| health.respond(path));
+        }
+        match admin.serve(addr, None, shutdown.clone()).await {
+            Ok(_) => Ok(freshness),
+            Err(source) => Err(StartError::Bind {
+                what: "health",
+                addr,
+                source,
+            }),
+        }
     }
 
     /// Sets up the host's addresses and routes for the parts of the proxy that are enabled, and removes the nftables

@@ -52,7 +52,8 @@ pub struct Config {
     /// The file with the host's resolvers, which is read again when it changes. Default: `/etc/resolv.conf`.
     #[arg(long)]
     pub resolv_conf: Option<std::path::PathBuf>,
-    /// The IP:PORT at which the proxy serves health checks and metrics. If unset, they are not served.
+    /// The IP:PORT at which the proxy serves health checks and metrics. If unset, they are not served. Unless the part
+    /// `services` is disabled, clients that are not on loopback get only kube-proxy's pages `/healthz` and `/livez`.
     #[arg(long)]
     pub healthz_bind_address: Option<SocketAddr>,
     /// The name of the nftables table with the rules for Services. Default: `corten`.

@@ -13,5 +13,6 @@ pub mod conntrack;
 pub mod health;
 pub mod hints;
 pub mod model;
+pub mod node_health;
 pub mod ruleset;
 pub mod sync;

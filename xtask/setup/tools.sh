@@ -25,7 +25,7 @@ go_build() {
     esac
     # These pin other versions of client-go than the programs that are shipped or measured, so they share few compiled packages with those.
     case "$name" in
-        crictl | csi-* | flanneld | gateway-* | go-clients | helm-3 | kubectl-1.* | snapshot-controller) command+=("$go_quick_build") ;;
+        aws-* | crictl | csi-* | flanneld | gateway-* | go-clients | helm-3 | kubectl-1.* | snapshot-controller) command+=("$go_quick_build") ;;
     esac
     (cd "$module" && CGO_ENABLED=$cgo GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
 }
@@ -77,10 +77,11 @@ unpack_nginx() {
     rm -r "$dir"
 }
 
-python_clients() {
+# usage: python_environment DIRECTORY; the tool is a virtual environment with the packages of its requirements.txt.
+python_environment() {
     "$CORTEN_ROOT/xtask/setup/packages.sh" python
     python3 -m venv --clear "$bin/$name"
-    "$bin/$name/bin/pip" install -q --disable-pip-version-check -r "$tools/python/requirements.txt"
+    "$bin/$name/bin/pip" install -q --disable-pip-version-check -r "$tools/$1/requirements.txt"
 }
 
 javascript_clients() {
@@ -135,6 +136,7 @@ snapshot_manifests() {
 csi=github.com/kubernetes-csi
 for name in "$@"; do
     case "$name" in
+        aws-cloud-controller-manager) go_tool cloud-provider-aws k8s.io/cloud-provider-aws/cmd/aws-cloud-controller-manager ;;
         cargo-deny) once 0.19.0 cargo_build 0.19.0 ;;
         cargo-machete) once 0.9.1 cargo_build 0.9.1 ;;
         cargo-nextest) once 0.9.132 cargo_build 0.9.132 ;;
@@ -149,6 +151,7 @@ for name in "$@"; do
         etcd-3.6) go_tool etcd . ;;
         etcdctl-3.[56]) go_tool "etcdctl/v${name#*-}" . ;;
         etcdutl-3.6) go_tool etcdutl go.etcd.io/etcd/etcdutl/v3 ;;
+        fakecloud) go_tool ../conformance ./fakecloud ;;
         flanneld) go_tool flannel github.com/flannel-io/flannel ;;
         flannel-manifest) once "$(digest "$tools/flannel")" go_file flannel github.com/flannel-io/flannel Documentation/kube-flannel.yml ;;
         flannel-plugin) go_tool flannel-plugin github.com/containernetworking/plugins/plugins/meta/flannel ;;
@@ -180,12 +183,13 @@ for name in "$@"; do
         mdbook) once 0.5.2 cargo_build 0.5.2 ;;
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
         minio) optional_minio 2025.01.20.14.49.07 ;;
+        moto) once "$(digest "$tools/cloud-provider-aws" -name requirements.txt)" python_environment cloud-provider-aws ;;
         nginx) once debian unpack_nginx ;;
         oauth2-proxy) once 7.15.1 conda_build 7.15.1 ;;
         oracle-autoscaler) go_tool oracle ./autoscaler ;;
         pod-printer) go_tool kube-apiserver ./pod-printer ;;
         prometheus-static) once 2.34.0 conda_build 2.34.0 prometheus prometheus ;;
-        python-clients) once "$(digest "$tools/python")" python_clients ;;
+        python-clients) once "$(digest "$tools/python")" python_environment python ;;
         rclone) once 1.73.3 conda_build 1.73.3 ;;
         runc-amd64) runc_for x86_64 ;;
         runc-arm64) runc_for aarch64 ;;

@@ -2,8 +2,10 @@
 //! address that it takes from a pool, and the nodes' proxies compete for that Lease. Invariant: only the controller
 //! writes a Lease's metadata.
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use super::{MetaExt, cloud};
 
 /// The namespace of the Leases that decide which node announces each load balancer address.
 pub const LEASE_NAMESPACE: &str = "kube-system";
@@ -37,6 +39,11 @@ pub const CONDITION: &str = "corten.dev/LoadBalancerReady";
 pub const NODE_ADDRESSES: &str = "NodeAddresses";
 /// The reason of a Service's `LoadBalancerReady` condition if its load balancer addresses come from a pool.
 pub const POOL_ADDRESSES: &str = "PoolAddresses";
+
+/// Whether load balancers should send the node no traffic, because it has the label [`EXCLUDED_NODE`] or is about to go.
+pub fn is_excluded(node: &Node) -> bool {
+    node.metadata.label(EXCLUDED_NODE).is_some() || cloud::is_leaving(node)
+}
 
 /// The condition of the type [`CONDITION`] in the Service's status, which says whether its load balancer is ready.
 pub fn condition(service: &Service) -> Option<&Condition> {

@@ -28,6 +28,19 @@ pub fn is_ready(node: &Node) -> bool {
         .any(|condition| condition.type_ == "Ready" && condition.status == ConditionStatus::True)
 }
 
+/// The addresses that the node's host uses towards other hosts, and so the ends of its tunnels. A node on a cloud names
+/// them in an annotation, because the cloud may list them as external, or after other addresses. For any other node they
+/// are the addresses of type InternalIP.
+pub fn host_addresses(node: &Node) -> Vec<IpAddr> {
+    if let Some(provided) = super::cloud::provided_ips(node) {
+        return provided.to_vec();
+    }
+    let all = (node.status.iter()).flat_map(|status| status.addresses.iter().flatten());
+    all.filter(|entry| entry.type_ == "InternalIP")
+        .filter_map(|entry| entry.address.parse().ok())
+        .collect()
+}
+
 /// The addresses at which outside clients reach the node: those of type ExternalIP, or else of type InternalIP.
 pub fn external_addresses(node: &Node) -> Vec<IpAddr> {
     let of_type = |wanted: &str| -> Vec<IpAddr> {
@@ -67,6 +80,17 @@ mod tests {
 
     use super::*;
     use crate::rules::typed;
+
+    #[test]
+    fn a_host_keeps_its_own_address_whatever_its_cloud_lists() {
+        let addresses = json!([{"type": "ExternalIP", "address": "203.0.113.7"}, {"type": "InternalIP", "address": "10.0.0.2"}]);
+        for (provided, expected) in [("203.0.113.7", "203.0.113.7"), ("nonsense", "10.0.0.2")] {
+            let key = crate::rules::cloud::PROVIDED_NODE_IP;
+            let metadata = json!({"annotations": {key: provided}});
+            let node = typed(&json!({"metadata": metadata, "status": {"addresses": addresses}}));
+            assert_eq!(host_addresses(&node), [expected.parse::<IpAddr>().unwrap()]);
+        }
+    }
 
     #[test]
     fn a_node_has_a_few_canonical_addresses_of_each_family() {

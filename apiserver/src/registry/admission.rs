@@ -217,6 +217,7 @@ impl Admission {
         claim_status::authorize(registry, review, new, old).await?;
         if registry.has_plugin(Plugin::NodeRestriction) {
             mirror_pod_owner(registry, review, new).await?;
+            nodes::validate_provider_id(registry, review, new, old)?;
         }
         pod_certificates::validate(registry, review, new, old).await?;
         if registry.has_plugin(Plugin::ServiceAccount) {

@@ -264,7 +264,11 @@ fn by_kind(
         })
         .or_else(|| Some(of_claim(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_pod_group(snapshot, &*get(snapshot, object)?)))
-        .or_else(|| Some(of_node(snapshot, &*get(snapshot, object)?)))
+        .or_else(|| {
+            let node = get(snapshot, object)?;
+            let shared = crate::node::shares_address(snapshot, &node);
+            Some([of_node(snapshot, &node), shared].concat())
+        })
         .or_else(|| Some(autoscaler::findings(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_api_service(&*get(snapshot, object)?)))
 }

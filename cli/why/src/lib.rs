@@ -20,6 +20,7 @@
 //! deletion                  why an object does not go away
 //! file_system               a pod that waits for a file system, or cannot be killed
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
+//! cloud                     what a cloud controller manager has not done
 //! host                      what a host's daemon reports about its disks, clock and keys
 //! snapshot                  what has been read, and what is missing
 //! namespace_start           which changes are those of an earlier namespace
@@ -34,6 +35,7 @@
 mod autoscaler;
 mod change;
 mod claim;
+mod cloud;
 mod container;
 mod creation;
 mod deletion;

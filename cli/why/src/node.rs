@@ -1,6 +1,11 @@
 //! Explains why a node is not ready, or takes no pods.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
 use corten_api::messages::node::DiskProblem;
+use corten_api::rules::node::{external_addresses, host_addresses, is_ready};
 use corten_api::rules::{ConditionStatus, MetaExt, conditions};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -9,7 +14,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, under};
 use crate::reason::Reason;
 use crate::snapshot::Snapshot;
-use crate::text::{age, or_empty, quote, quote_name};
+use crate::text::{age, list, or_empty, quote, quote_name};
 
 /// The node's pressure conditions. Each has its condition type, the reason of its cause, the resource that is short,
 /// and a command that shows that resource's use on the host.
@@ -46,6 +51,7 @@ pub(crate) fn findings(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
         of_host.retain(|finding| finding.cause.reason != Reason::HostDiskUnwritable);
     }
     found.extend(of_host);
+    found.extend(crate::cloud::findings(snapshot, node));
     found
 }
 
@@ -67,7 +73,8 @@ fn of_conditions(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
         let is_new =
             ready.is_none() && snapshot.is_recent(node.metadata.creation_timestamp.as_ref());
         let last_words = crate::host::last_known_problems(node, snapshot.now());
-        let cause = silent(snapshot, &object).lines(last_words);
+        let cause = crate::cloud::switched_off(node)
+            .unwrap_or_else(|| silent(snapshot, &object).lines(last_words));
         return under(&object, symptom, [cause.expected_if(is_new)]);
     };
     let mut found = Vec::new();
@@ -135,6 +142,47 @@ fn disk(node: &ObjectRef, condition: &NodeCondition) -> Option<Cause> {
         )
     };
     Some(cause.evidence(message))
+}
+
+/// One cause for each address that several ready `nodes` give as their own, with the names of those nodes. Nodes behind
+/// NAT may have equal addresses, and are told apart by their external ones.
+pub(crate) fn shared_addresses(nodes: &[Arc<Node>]) -> Vec<(Cause, Vec<&str>)> {
+    let mut claims = BTreeMap::<_, Vec<&Node>>::new();
+    for node in nodes.iter().filter(|node| is_ready(node)) {
+        if let Some(ip) = host_addresses(node).first() {
+            claims.entry(*ip).or_default().push(node);
+        }
+    }
+    claims.retain(|ip, nodes| {
+        let outer = BTreeSet::from_iter(nodes.iter().map(|node| external_addresses(node)));
+        let is_behind_nat =
+            outer.len() == nodes.len() && !outer.iter().flatten().any(|it| it == ip);
+        nodes.len() > 1 && !is_behind_nat
+    });
+    let cause = |ip: IpAddr, nodes: &[&Node]| {
+        let names = list(nodes.iter().map(|node| node.metadata.name()));
+        let summary = format!("the nodes {names} give the same address {ip} as their own");
+        Cause::new(Reason::NodeAddressShared, &ObjectRef::of(nodes[0]), summary)
+            .evidence("Only the host that has the address is reached there. The pods of the others are cut off.")
+            .inspect(
+                "Correct --node-ip on the other hosts, or remove them if they are not to be trusted.",
+                format!("{KUBECTL} get nodes -o wide"),
+            )
+    };
+    let mut found = Vec::new();
+    for (ip, nodes) in claims {
+        let names = nodes.iter().map(|node| node.metadata.name()).collect();
+        found.push((cause(ip, &nodes), names));
+    }
+    found
+}
+
+/// The finding for a node that gives the same address as others.
+pub(crate) fn shares_address(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
+    let nodes = snapshot.list::<Node>("").unwrap_or_default();
+    let mut shared = shared_addresses(&nodes);
+    shared.retain(|(_, names)| names.contains(&node.metadata.name()));
+    shared.into_iter().map(|(cause, _)| cause.into()).collect()
 }
 
 /// The findings for the node `name`. Empty if the node does not exist or cannot be read.

@@ -24,6 +24,8 @@ pub enum Reason {
     /// A pod uses a PersistentVolumeClaim. This delays the claim's deletion, or keeps another pod from being scheduled
     /// if the claim is `ReadWriteOncePod`.
     ClaimInUse,
+    /// Nodes or LoadBalancer Services wait for a cloud controller manager, and none is installed or ready.
+    CloudControllerAbsent,
     /// A container's command cannot be executed. It lacks the permission, is a program for another architecture, or is
     /// a script without `#!`.
     CommandNotExecutable,
@@ -193,6 +195,8 @@ pub enum Reason {
     NoSelector,
     /// No node has enough free storage for the volume that a PersistentVolumeClaim requests.
     NoSpaceForVolume,
+    /// Several ready nodes give the same address as their own, so some are not reached at it.
+    NodeAddressShared,
     /// A node does not report, and its client certificate has expired. The host must join the cluster again.
     NodeCertificateExpired,
     /// A node does not report, and no certificate has been issued for its newest CertificateSigningRequest for a client
@@ -206,6 +210,8 @@ pub enum Reason {
     NodeLacksFeature,
     /// A pod that is being deleted remains, because its node is not ready and cannot confirm that the pod has stopped.
     NodeLost,
+    /// A node has the condition `NetworkUnavailable`, as when the cloud has no route to its pods.
+    NodeNetworkUnavailable,
     /// A node's agent reports that the node cannot run pods.
     NodeNotReady,
     /// A container was killed because its pod or node ran out of memory. The container has no memory limit, or had not
@@ -213,9 +219,14 @@ pub enum Reason {
     NodeOutOfMemory,
     /// A node's agent does not report. The host is down or cut off, or the agent does not run.
     NodeSilent,
+    /// A node is not ready, and the cloud reports that its machine is switched off.
+    NodeSwitchedOff,
     /// A pod cannot be scheduled, because the node where it could run has a `node.kubernetes.io/` taint. The node's own
     /// problem was not found.
     NodeUnavailable,
+    /// The cloud controller manager has not initialized a node. It may not find the node's machine, or not the node's
+    /// address on that machine.
+    NodeUninitialized,
     /// A container was killed because it reached its memory limit.
     OutOfMemory,
     /// A pod cannot be evicted from a cordoned node, because more than one PodDisruptionBudget selects it.
@@ -368,6 +379,8 @@ pub enum Reason {
     VolumeUnavailable,
     /// A PersistentVolumeClaim names a PersistentVolume that does not exist, belongs to another claim, or does not fit.
     VolumeUnusable,
+    /// The scheduler has chosen a pod's node, and waits for the pod's volumes or devices before it binds the pod.
+    WaitsForBinding,
     /// A PersistentVolumeClaim is not bound yet, because its StorageClass binds it only once a pod that uses it is
     /// scheduled.
     WaitsForFirstConsumer,

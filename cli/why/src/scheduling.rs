@@ -7,6 +7,7 @@ mod gang;
 mod resources;
 
 use corten_api::rules::keys::{DEFAULT_SCHEDULER, SCHEDULER_PROFILES, TAINT_UNSCHEDULABLE};
+use corten_api::rules::storage::pod_claims;
 use corten_api::rules::{ConditionStatus, node_features, pod};
 use corten_scheduler::core::explain::{Reason as SchedulerReason, parse_details};
 use corten_scheduler::core::resources::Shortage;
@@ -66,6 +67,7 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
     if let Some(found) = gang::findings(case) {
         return found;
     }
+    let nominated = (pod.status.as_ref()).and_then(|status| status.nominated_node_name.as_deref());
     let Some(condition) =
         pod::condition(pod, "PodScheduled").filter(|it| it.status == ConditionStatus::False)
     else {
@@ -77,16 +79,20 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
         let is_just_created = snapshot.is_within(pod.metadata.creation_timestamp.as_ref(), 10);
         return vec![
             device_claim(case)
+                .or_else(|| nominated.map(|node| preparing(case, node).expected_if(is_new)))
                 .unwrap_or_else(|| unseen(case, is_just_created))
                 .expected_if(is_just_created)
                 .into(),
         ];
     };
-    if let Some(node) = pod
-        .status
-        .as_ref()
-        .and_then(|it| it.nominated_node_name.as_ref())
-    {
+    let message = or_empty(&condition.message);
+    if let Some(node) = nominated {
+        // A pod that has found room keeps the condition of its last failed attempt until it is bound.
+        let is_preempting = message.contains("preempting") || message.contains("nominated node");
+        let has_claims = spec.resource_claims.is_some() || pod_claims(pod).next().is_some();
+        if has_claims && !is_preempting {
+            return vec![preparing(case, node).into()];
+        }
         return vec![
             Cause::new(
                 Reason::Preempting,
@@ -97,8 +103,13 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
             .into(),
         ];
     }
-    let message = or_empty(&condition.message);
     gang::does_not_fit(case, message).unwrap_or_else(|| no_fit(case, message))
+}
+
+/// Builds the cause for a pod whose `node` the scheduler has chosen, and that it cannot bind yet.
+fn preparing(case: &Case<'_>, node: &str) -> Cause {
+    let summary = format!("it waits for its volumes or devices to be ready for {node}");
+    Cause::new(Reason::WaitsForBinding, &case.owner.object, summary).describe(&case.object)
 }
 
 /// Turns the scheduler's message about a pod that fits no node into findings.
@@ -253,7 +264,10 @@ fn explain(
         SchedulerReason::Unschedulable => {
             return unavailable(case, node, TAINT_UNSCHEDULABLE, details);
         }
-        SchedulerReason::Taint { key, .. } if key.starts_with("node.kubernetes.io/") => {
+        SchedulerReason::Taint { key, .. }
+            if key.starts_with("node.kubernetes.io/")
+                || key.starts_with("node.cloudprovider.kubernetes.io/") =>
+        {
             return unavailable(case, node, key, details);
         }
         SchedulerReason::Taint { key, value } => taint(case, node, key, value),

@@ -329,6 +329,11 @@ impl Subject<'_> {
             it.type_.ends_with("LoadBalancerReady") && it.status == ConditionStatus::False
         });
         let Some(message) = refused.map(|it| it.message.as_str()) else {
+            if self.spec.load_balancer_class.is_none()
+                && let Some(cause) = crate::cloud::no_load_balancer(self.snapshot, service)
+            {
+                return Some(cause);
+            }
             let class = self
                 .spec
                 .load_balancer_class

@@ -164,6 +164,11 @@ fn a_hung_mount_and_a_failed_disk_are_named() {
 }
 
 #[test]
+fn what_a_cloud_has_not_done_is_named() {
+    check(include_str!("tests/clouds.yaml"));
+}
+
+#[test]
 fn what_is_healthy_has_no_findings() {
     check(include_str!("tests/healthy.yaml"));
 }

@@ -7,9 +7,7 @@ use std::net::IpAddr;
 use corten_api::messages::load_balancer::NoAddress;
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
-use corten_api::rules::load_balancer::{
-    self, CLASS_L2, EXCLUDED_NODE, NODE_ADDRESSES, POOL, POOL_ADDRESSES,
-};
+use corten_api::rules::load_balancer::{self, CLASS_L2, NODE_ADDRESSES, POOL, POOL_ADDRESSES};
 use corten_api::rules::{ingress, node};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
@@ -81,11 +79,6 @@ struct Assigner<'a> {
 
 impl NodeInfo {
     pub(super) fn of(object: &Node) -> Self {
-        let is_excluded = object
-            .metadata
-            .labels
-            .iter()
-            .any(|labels| labels.contains_key(EXCLUDED_NODE));
         let all = object
             .status
             .iter()
@@ -93,7 +86,7 @@ impl NodeInfo {
         Self {
             name: object.metadata.name().to_owned(),
             is_ready: node::is_ready(object),
-            is_excluded,
+            is_excluded: load_balancer::is_excluded(object),
             published: node::external_addresses(object),
             all: all
                 .filter_map(|address| meant_ip(&address.address))

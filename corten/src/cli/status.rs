@@ -15,7 +15,7 @@ use super::output::{Output, table};
 use crate::dev::status::{self, Pods};
 use crate::host::config::Installation;
 use crate::host::health;
-use crate::install::member::{self, Members};
+use crate::install::member::{self, MemberState, Members};
 use crate::install::overview::{self, Host};
 
 /// The most groups of pods that the text lists. The JSON has all of them.
@@ -140,6 +140,18 @@ fn rows(nodes: &[Node]) -> Vec<Host> {
 }
 
 impl Status {
+    /// The names of the store's members that do not answer and have no Node. A cloud controller manager deletes the Node of
+    /// a machine that is gone, and knows nothing of the store.
+    fn members_without_node(&self) -> impl Iterator<Item = &str> {
+        // The pods are known only if the API has answered, and so only then is the list of hosts complete.
+        let store = self.store.iter().filter(|_| self.pods.is_some());
+        let members = store.flat_map(|store| &store.members);
+        members
+            .filter(|member| member.state == MemberState::Unreachable)
+            .map(|member| member.name.as_str())
+            .filter(|name| !name.is_empty() && self.hosts.iter().all(|host| host.name != *name))
+    }
+
     /// The status as text. The problems of the host `own` stand only below its units.
     fn text(&self, own: &str) -> String {
         let now = Timestamp::now();
@@ -160,6 +172,13 @@ impl Status {
             for note in notes(host, host.name == own, now) {
                 hosts.push_str(&format!("  {}: {}\n", host.name, printable(&note)));
             }
+        }
+        for name in self.members_without_node() {
+            hosts.push_str(&printable(&format!(
+                "  {name}: this server has no Node, but is still a member of the store; \
+                 if its machine is gone for good, run `corten member remove {name}`"
+            )));
+            hosts.push('\n');
         }
         let errors = self.errors.iter();
         let errors = errors.map(|error| format!("error {}\n", printable(error)));

@@ -80,6 +80,12 @@ pub fn renewal_reason_without_ca(
     (now.as_second() >= due).then_some("two thirds of its lifetime have passed")
 }
 
+/// The DNS names and IP addresses for which the first certificate in the PEM text is valid. Empty if it is unreadable.
+pub fn names_of(cert_pem: &str) -> BTreeSet<String> {
+    let identity = der(cert_pem).and_then(|der| peer_identity(&der).ok());
+    BTreeSet::from_iter(identity.into_iter().flat_map(|identity| identity.sans))
+}
+
 /// When the first certificate in the PEM text expires.
 pub fn expiry(cert_pem: &str) -> Option<Timestamp> {
     Some(Period::of(cert_pem)?.not_after)

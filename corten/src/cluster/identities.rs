@@ -124,15 +124,16 @@ pub(crate) fn node_client(node: &str) -> Identity {
 
 /// The serving certificate of the node agent on `node`. It has the form that the signer `kubernetes.io/kubelet-serving`
 /// accepts.
-pub(crate) fn node_serving(node: &str, ip: IpAddr) -> Identity {
-    let mut serving = Identity {
+pub(crate) fn node_serving(node: &str, addresses: impl IntoIterator<Item = String>) -> Identity {
+    let identity = Identity {
         file: NODE_SERVING.to_owned(),
         ca: NODE_CA,
         ..node_client(node)
     };
-    serving.request.usage = Usage::Server;
-    (serving.request.dns_names, serving.request.ips) = (vec![node.to_owned()], vec![ip]);
-    serving
+    identity.serving(
+        Usage::Server,
+        addresses.into_iter().chain([node.to_owned()]),
+    )
 }
 
 /// The certificate of a store member, used with both clients and peers. It is valid for `names`, `localhost` and the

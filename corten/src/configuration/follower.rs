@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use corten_client::cache::{Cache, CacheOptions};
-use corten_client::options::ListOptions;
+use corten_client::cache::Cache;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use tokio::time::Instant;
 
@@ -50,11 +49,9 @@ struct Follower<'a> {
 
 pub(super) async fn run(context: &Context, records: &Cache<ConfigMap>) {
     let layout = &context.installation.layout;
-    let own = format!("metadata.name={}", context.installation.host.name);
-    let options = CacheOptions::all().select(ListOptions::default().fields(&own));
     let mut follower = Follower {
         context,
-        nodes: Cache::start(&context.client, options, &context.shutdown),
+        nodes: context.own_node.clone(),
         report: Report::default(),
         compared: None,
         inspect_at: Instant::now(),

@@ -5,6 +5,7 @@
 //! files.
 
 pub(crate) mod request;
+mod serving;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -13,15 +14,16 @@ use anyhow::{Context as _, Result};
 use corten_base::pki::write_private;
 use corten_base::tls::check_pair;
 use corten_client::Client;
+use corten_client::cache::Cache;
 use corten_why::host::{HostProblem, ProblemKind};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use self::request::Api;
 use super::config::Installation;
 use super::context::Context;
-use super::tick;
 use crate::cluster::certificates::{Period, renewal_reason, renewal_reason_without_ca};
 use crate::cluster::identities::{self, Identity, SUPER_ADMIN};
 use crate::cluster::{pki, ports, url};
@@ -48,10 +50,12 @@ pub(crate) async fn run(context: Context) {
             Ok(current) => installation = current,
             Err(error) => tracing::error!("keeping the previous settings: {error:#}"),
         }
+        let name = &installation.host.name;
+        let node = context.own_node.get("", name);
         let outcome = if installation.is_server() {
-            issue(&installation)
+            issue_for(&installation, node.as_deref())
         } else {
-            renew_node(&installation, &context.client, None).await
+            renew_for(&installation, &context.client, None, node.as_deref()).await
         };
         let outcome = outcome.map_err(|error| format!("{error:#}"));
         if let Err(error) = &outcome {
@@ -64,8 +68,13 @@ pub(crate) async fn run(context: Context) {
                 .set(expires.as_second());
         }
         let interval = INTERVAL_MAX.min(installation.cluster.certificate_lifetime() / 60);
-        if !tick(interval, &context.shutdown).await {
-            return;
+        let addresses = |node: Option<&Node>| node?.status.as_ref()?.addresses.clone();
+        let before = addresses(node.as_deref());
+        let has_changed = |cache: &Cache<Node>| addresses(cache.get("", name).as_deref()) != before;
+        tokio::select! {
+            biased;
+            () = context.shutdown.wait() => return,
+            _ = context.own_node.wait_until(interval, has_changed) => {}
         }
     }
 }
@@ -144,12 +153,17 @@ pub(crate) fn explain(installation: &Installation, error: anyhow::Error) -> anyh
 /// Issues each certificate of a server host that is missing, due for renewal or different from what is wanted. Also
 /// rewrites the administrators' kubeconfigs if their content changes.
 pub(crate) fn issue(installation: &Installation) -> Result<()> {
+    issue_for(installation, None)
+}
+
+/// Like [`issue`], and makes the node agent's certificate follow the addresses of the host's `node`, if that is known.
+fn issue_for(installation: &Installation, node: Option<&Node>) -> Result<()> {
     super::identity::check_unedited(installation)?;
-    let issued = issue_all(installation);
+    let issued = issue_all(installation, node);
     issued.map_err(|error| explain(installation, error))
 }
 
-fn issue_all(installation: &Installation) -> Result<()> {
+fn issue_all(installation: &Installation, node: Option<&Node>) -> Result<()> {
     let Installation {
         layout,
         cluster,
@@ -166,6 +180,7 @@ fn issue_all(installation: &Installation) -> Result<()> {
     let mut names = vec!["kubernetes.default.svc.cluster.local".to_owned()];
     names.extend(addresses.iter().cloned().chain(cluster.shared_names()));
     names.extend(cluster.api_names.iter().cloned());
+    names.extend(host.external_ips.iter().map(ToString::to_string));
     pki.issue(identities::apiserver(&cluster.networks, names))?;
     let member = format!("store-{}", host.name);
     pki.issue([
@@ -177,7 +192,7 @@ fn issue_all(installation: &Installation) -> Result<()> {
         identities::admin(),
         identities::super_admin(),
         identities::node_client(&host.name),
-        identities::node_serving(&host.name, host.ip),
+        serving::identity(installation, node),
     ])?;
     // Issuing may have created a CA or corrected its dates, and its spare copy must follow.
     pki.repair();
@@ -205,33 +220,65 @@ pub(crate) async fn renew_node(
     client: &Client,
     signers: Option<&str>,
 ) -> Result<()> {
+    renew_for(installation, client, signers, None).await
+}
+
+/// Like [`renew_node`], and makes the serving certificate follow the addresses of the host's `node`, if that is known.
+async fn renew_for(
+    installation: &Installation,
+    client: &Client,
+    signers: Option<&str>,
+    node: Option<&Node>,
+) -> Result<()> {
     super::identity::check_unedited(installation)?;
     installation.pki().repair();
-    let host = &installation.host;
-    for Identity {
-        file,
-        request: wanted,
-        ..
-    } in [
-        identities::node_client(&host.name),
-        identities::node_serving(&host.name, host.ip),
-    ] {
-        let name = file.as_str();
-        let path = installation.pki().tls(name).cert;
-        let current = std::fs::read_to_string(&path).unwrap_or_default();
-        let reason = match signers {
-            Some(signers) => renewal_reason(&current, signers, &wanted, Timestamp::now()),
-            None => renewal_reason_without_ca(&current, &wanted, Timestamp::now()),
-        };
-        let is_unpaired = check_pair(current.as_bytes(), current.as_bytes()).is_err();
-        if let Some(reason) = reason.or(is_unpaired.then_some("its key is missing")) {
-            let pem = Box::pin(request::obtain(Api::Node(client), &wanted))
-                .await
-                .with_context(|| failed_renewal(name, &current))?;
-            write_private(&path, &pem)?;
-            tracing::info!(certificate = name, reason, "certificate issued");
-        }
+    let name = &installation.host.name;
+    let as_client = identities::node_client(name);
+    renew(installation, client, &as_client, signers).await?;
+    let mut wanted = serving::identity(installation, node);
+    if reason_to_renew(installation, &wanted, signers).is_some() {
+        // The request is approved only for the addresses that the Node has now.
+        let node: Option<Node> = client.get_opt("", name).await?;
+        wanted = serving::identity(installation, node.as_ref());
     }
+    renew(installation, client, &wanted, signers).await
+}
+
+/// Why a worker's certificate must be replaced to be what is `wanted`, or `None` if it need not be.
+fn reason_to_renew(
+    installation: &Installation,
+    wanted: &Identity,
+    signers: Option<&str>,
+) -> Option<&'static str> {
+    let path = installation.pki().tls(&wanted.file).cert;
+    let current = std::fs::read_to_string(path).unwrap_or_default();
+    let reason = match signers {
+        Some(signers) => renewal_reason(&current, signers, &wanted.request, Timestamp::now()),
+        None => renewal_reason_without_ca(&current, &wanted.request, Timestamp::now()),
+    };
+    let is_unpaired = check_pair(current.as_bytes(), current.as_bytes()).is_err();
+    reason.or(is_unpaired.then_some("its key is missing"))
+}
+
+/// Replaces one certificate of a worker, if there is a reason to.
+async fn renew(
+    installation: &Installation,
+    client: &Client,
+    wanted: &Identity,
+    signers: Option<&str>,
+) -> Result<()> {
+    let Some(reason) = reason_to_renew(installation, wanted, signers) else {
+        return Ok(());
+    };
+    let name = wanted.file.as_str();
+    let path = installation.pki().tls(name).cert;
+    let pem = Box::pin(request::obtain(Api::Node(client), &wanted.request))
+        .await
+        .with_context(|| {
+            failed_renewal(name, &std::fs::read_to_string(&path).unwrap_or_default())
+        })?;
+    write_private(&path, &pem)?;
+    tracing::info!(certificate = name, reason, "certificate issued");
     Ok(())
 }
 
@@ -285,8 +332,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let installation = server(&dir);
         let pem = read(&installation, "pki/node-serving.pem");
-        let wanted =
-            identities::node_serving(&installation.host.name, installation.host.ip).request;
+        let wanted = serving::identity(&installation, None).request;
         let signed_by = |ca| {
             renewal_reason(&pem, &read(&installation, ca), &wanted, Timestamp::now()).is_none()
         };

@@ -18,6 +18,7 @@ use anyhow::{Context, Result, ensure};
 use corten_api::rules::ip::Family;
 use corten_base::pki::write_public;
 use corten_client::{Client, ClientConfig};
+use corten_node_agent::config::CloudProvider;
 use corten_syntax::duration::parse_period;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,11 @@ pub struct ClusterConfig {
     /// A virtual IP address for the API server, written with the prefix length of the servers' network. One ready
     /// server at a time holds it. If unset, there is no virtual IP.
     pub vip: Option<IpNet>,
+    /// `external` if you install a cloud controller manager. It then initializes each new Node, owns the Nodes' addresses,
+    /// and serves the LoadBalancer Services without a class. Pod traffic is then tunneled unless `overlay` is set. Default:
+    /// `none`.
+    #[serde(skip_serializing_if = "CloudProvider::is_none")]
+    pub cloud_provider: CloudProvider,
     /// The cluster's pod and Service networks, DNS settings and network plugin.
     pub networks: Networks,
     /// The settings for the certificates that the cluster issues to its hosts and roles.
@@ -277,6 +283,13 @@ pub struct HostConfig {
     pub previous_ip: Option<IpAddr>,
     /// The host's address in the second IP family, if `--node-ip` named one.
     pub secondary_ip: Option<IpAddr>,
+    /// The addresses at which clients outside the cluster reach the host, from `--node-external-ip`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub external_ips: Vec<IpAddr>,
+    /// The host's cloud provider, if `corten join --cloud-provider` gave another one than the cluster has.
+    pub cloud_provider: Option<CloudProvider>,
+    /// The cloud's name for this machine, from `--provider-id`.
+    pub provider_id: Option<String>,
     /// Whether the host is a server or a worker, which decides the roles that it runs.
     pub kind: Kind,
     /// Whether an upstream kubelet runs the pods of this worker, in place of the node agent.

@@ -55,15 +55,25 @@ pub(crate) fn write_files(installation: &Installation) -> Result<PathBuf> {
         "clusterDNS": agent.cluster_dns,
         "clusterDomain": agent.cluster_domain,
         "resolvConf": resolv_conf,
+        // `corten join` has created the Node. The kubelet needs these two, and the labels, if that Node is ever deleted.
+        "providerID": agent.provider_id,
+        "registerWithTaints": corten_node_agent::node::taints(&agent.register_taints).map_err(anyhow::Error::msg)?,
         // With a newer container runtime, the kubelet ignores this setting and asks the runtime for its cgroup driver.
         "cgroupDriver": if installation.host.manager == Manager::Systemd { "systemd" } else { "cgroupfs" },
         "systemReserved": {"cpu": format!("{}m", agent.reserved_cpu_milli), "memory": agent.reserved_memory_bytes.to_string()},
     });
     write_public(&dir.join("config.yaml"), &format!("{config:#}\n"))?;
     let ips: Vec<_> = agent.node_ips.iter().map(ToString::to_string).collect();
+    let mut more = String::new();
+    if !agent.cloud_provider.is_none() {
+        more.push_str(" --cloud-provider=external");
+    }
+    for (key, value) in &agent.node_labels {
+        more.push_str(&format!(" --node-labels={key}={value}"));
+    }
     let flags = format!(
         "KUBELET_FLAGS=\"--config={0}/config.yaml --bootstrap-kubeconfig={0}/bootstrap.kubeconfig --kubeconfig={0}/kubeconfig \
-         --cert-dir={0}/pki --hostname-override={1} --node-ip={2}\"\n",
+         --cert-dir={0}/pki --hostname-override={1} --node-ip={2}{more}\"\n",
         dir.display(),
         agent.node_name,
         ips.join(",")

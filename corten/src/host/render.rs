@@ -15,6 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use corten_base::config::{merge, to_table, with_overrides};
 use corten_base::pki::write_private;
+use corten_node_agent::config::{CloudProvider, Overlay};
 use corten_store::ClusterState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,8 +23,8 @@ use toml::Table;
 
 use super::config::{Installation, Stage, for_each_file_name};
 use super::layout::Layout;
-use crate::cluster::HostSettings;
 use crate::cluster::roles::Role;
+use crate::cluster::{HostSettings, Part, ports};
 
 pub(crate) use fingerprint::{
     fingerprint, fingerprint_on_disk, is_current, is_outdated, record_start,
@@ -180,7 +181,7 @@ fn role_table(
         Role::Store => overridden(role, store(installation, &settings), overrides),
         Role::Apiserver => overridden(role, settings.apiserver(), overrides),
         Role::Scheduler => overridden(role, settings.scheduler(), overrides),
-        Role::Controllers => overridden(role, settings.controllers(), overrides),
+        Role::Controllers => overridden(role, controllers(installation, &settings), overrides),
         Role::NodeAgent => overridden(role, node_agent(installation, &settings), overrides),
         Role::Proxy => overridden(role, proxy(installation, &settings), overrides),
     }
@@ -218,7 +219,14 @@ fn keys_of_one_host(role: Role) -> &'static [&'static str] {
         ],
         Role::Apiserver => &["node_name", "advertise_address", "encryption_key_file"],
         Role::Scheduler | Role::Controllers => &[],
-        Role::NodeAgent => &["node_name", "node_ips", "data_dir", "run_dir"],
+        Role::NodeAgent => &[
+            "node_name",
+            "node_ips",
+            "node_external_ips",
+            "provider_id",
+            "data_dir",
+            "run_dir",
+        ],
         Role::Proxy => &["node_name", "node_ip"],
     }
 }
@@ -253,8 +261,20 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
     }
 }
 
+fn controllers(installation: &Installation, settings: &HostSettings) -> corten_controllers::Config {
+    let is_on_cloud = !installation.cluster.cloud_provider.is_none();
+    corten_controllers::Config {
+        load_balancer_require_class: is_on_cloud.then_some(true),
+        ..settings.controllers()
+    }
+}
+
 fn proxy(installation: &Installation, settings: &HostSettings) -> corten_proxy::Config {
     let mut config = settings.proxy();
+    if config.runs(Part::Services) {
+        // A cloud's load balancer checks the node at this port, as it does with kube-proxy.
+        config.healthz_bind_address = Some((settings.wildcard(), ports::PROXY).into());
+    }
     config.api_ip = installation.cluster.vip.map(|it| it.addr());
     if installation.host.has_kubelet && !config.has_cni() {
         config.cni_bridge = Some(corten_node_agent::link_name(
@@ -289,7 +309,17 @@ fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_no
     } else {
         (0, 0)
     };
+    let of_cluster = installation.cluster.cloud_provider;
     corten_node_agent::Config {
+        cloud_provider: installation.host.cloud_provider.unwrap_or(of_cluster),
+        provider_id: installation.host.provider_id.clone().unwrap_or_default(),
+        node_external_ips: installation.host.external_ips.clone(),
+        // The networks of most clouds drop packets from addresses that they do not know, even within one subnet. All nodes
+        // need the same overlay, so it follows the cluster's provider and not the host's.
+        overlay: match of_cluster {
+            CloudProvider::None => Overlay::default(),
+            CloudProvider::External => Overlay::Vxlan,
+        },
         register_taints: taint
             .into_iter()
             .chain(installation.host.taints.clone())

@@ -118,6 +118,10 @@ fn settings(options: &Options, saved: Option<&ClusterConfig>) -> Result<ClusterC
     };
     cluster.address = options.address.clone().or(cluster.address);
     cluster.vip = options.vip.or(cluster.vip);
+    cluster.cloud_provider = options
+        .host
+        .cloud_provider
+        .unwrap_or(cluster.cloud_provider);
     if !options.api_names.is_empty() {
         cluster.api_names.clone_from(&options.api_names);
     }

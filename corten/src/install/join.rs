@@ -39,7 +39,7 @@ pub struct Options {
     #[arg(long, value_name = "MEMBER")]
     replace: Option<String>,
     /// Let an upstream kubelet, which you install and start, run this worker's pods.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "node_external_ip")]
     kubelet: bool,
     #[command(flatten)]
     host: HostOptions,
@@ -140,6 +140,8 @@ async fn enroll(
         .host(token.kind(), Stage::Enrolling, &cluster.networks)?;
     host.servers.clone_from(&token.servers);
     host.has_kubelet = options.kubelet;
+    host.cloud_provider =
+        (options.host.cloud_provider).filter(|given| *given != cluster.cloud_provider);
     let mut installation = Installation {
         layout: layout.clone(),
         cluster,
@@ -255,6 +257,14 @@ async fn check_repeated(
         if options.kubelet { "without" } else { "with" }
     );
     options.host.check_unchanged(host, progress)?;
+    let provider = host
+        .cloud_provider
+        .unwrap_or(installation.cluster.cloud_provider);
+    if (options.host.cloud_provider).is_some_and(|given| given != provider) {
+        let message = "--cloud-provider has no effect, because this host has joined already; \
+                       see \"Move a running cluster\" in docs/guides/clouds.md";
+        progress("ignored", message);
+    }
     if let (Some(member), None) = (&options.replace, &host.replaces) {
         let message = format!(
             "--replace has no effect, because this host has joined already; \
@@ -293,25 +303,24 @@ async fn client_certificate(
 /// existing Node.
 async fn register_node(installation: &Installation) -> Result<()> {
     let client = installation.client()?;
-    let host = &installation.host;
-    let addresses = json!([{"type": "InternalIP", "address": host.ip}, {"type": "Hostname", "address": host.name}]);
-    let object = json!({"metadata": {"name": host.name}, "status": {"addresses": addresses}});
-    let mut node: Node = serde_json::from_value(object.clone())?;
-    let patch = Patch::Merge(object);
-    // Set the taints and labels now. A node may set its taints only when it creates its Node, and an upstream kubelet
-    // also sets its labels only at that time.
-    let agent = crate::host::render::node_agent_config(installation)?;
-    node.metadata.labels = Some(agent.node_labels);
-    let taints =
-        corten_node_agent::node::taints(&agent.register_taints).map_err(anyhow::Error::msg)?;
-    node.spec.get_or_insert_default().taints = Some(taints);
+    let name = &installation.host.name;
+    // The Node gets its taints and labels now. A node may set its taints only when it creates its Node, and an upstream
+    // kubelet also sets its labels only at that time.
+    let registration = super::registration(installation)?;
     let register = async || {
-        match client.create(&node).await {
+        match client.create(&registration.node()).await {
+            Ok(_) => {}
             Err(error) if error.is_already_exists() => {
-                client.patch_status("", &host.name, &patch).await?
+                let node: Node = client.get("", name).await?;
+                let patch = Patch::Merge(registration.patch(&node));
+                client.patch::<Node>("", name, &patch).await?;
+                if let Some(addresses) = registration.addresses(&node.status.unwrap_or_default()) {
+                    let patch = Patch::Merge(json!({"status": {"addresses": addresses}}));
+                    client.patch_status::<Node>("", name, &patch).await?;
+                }
             }
-            created => created?,
-        };
+            Err(error) => return Err(error.into()),
+        }
         certificates::renew_node(installation, &client, None).await
     };
     retry(STEP_TIMEOUT, register)

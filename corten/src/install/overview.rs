@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use corten_api::rules::MetaExt;
 use corten_api::rules::keys::HOST_REPORT;
-use corten_api::rules::node::{CONTROL_PLANE, is_ready};
+use corten_api::rules::node::{CONTROL_PLANE, host_addresses, is_ready};
 use corten_client::Client;
 use corten_client::options::ListOptions;
 use corten_why::host::{HostHealth, is_silent};
@@ -96,13 +96,9 @@ impl Host {
             let info = status.and_then(|status| status.node_info.as_ref());
             releases.extend(info.map(|info| format!("{:.40}", info.kubelet_version)));
         }
-        let mut addresses = status
-            .into_iter()
-            .flat_map(|status| status.addresses.iter().flatten());
-        let address = addresses.find(|address| address.type_ == "InternalIP");
         Self {
             name: node.metadata.name().to_owned(),
-            address: address.map(|address| format!("{:.45}", address.address)),
+            address: host_addresses(node).first().map(ToString::to_string),
             is_server,
             state: if is_ready(node) {
                 NodeState::Ready

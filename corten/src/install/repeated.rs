@@ -59,7 +59,7 @@ impl HostOptions {
                 format!("run `kubectl taint node {name} node-role.kubernetes.io/control-plane-`");
             found.push(("--no-taint", remedy));
         }
-        let in_role_file = |key: &str, value: i64| {
+        let in_role_file = |key: &str, value: &dyn std::fmt::Display| {
             format!(
                 "set {key} = {value} in /etc/corten/roles/node-agent.toml, and run `corten host restart node-agent`"
             )
@@ -67,13 +67,30 @@ impl HostOptions {
         if let Some(cpu) = self.reserved_cpu
             && host.reserved_cpu_milli != Some(cpu)
         {
-            found.push(("--reserved-cpu", in_role_file("reserved_cpu_milli", cpu)));
+            found.push(("--reserved-cpu", in_role_file("reserved_cpu_milli", &cpu)));
         }
         if let Some(bytes) = self.reserved_memory
             && host.reserved_memory_bytes != Some(bytes)
         {
-            let remedy = in_role_file("reserved_memory_bytes", bytes);
+            let remedy = in_role_file("reserved_memory_bytes", &bytes);
             found.push(("--reserved-memory", remedy));
+        }
+        if let Some(id) = &self.provider_id
+            && host.provider_id.as_ref() != Some(id)
+        {
+            found.push((
+                "--provider-id",
+                in_role_file("provider_id", &format!("{id:?}")),
+            ));
+        }
+        if let Some(ips) = self.node_external_ip
+            && host.external_ips != ips.to_vec()
+        {
+            let list = format!("{:?}", Vec::from_iter(ips.iter().map(ToString::to_string)));
+            found.push((
+                "--node-external-ip",
+                in_role_file("node_external_ips", &list),
+            ));
         }
         let given = self.node_ip.iter().flat_map(|given| given.iter());
         for ip in given.filter(|ip| **ip != host.ip && Some(**ip) != host.secondary_ip) {
@@ -127,6 +144,8 @@ mod tests {
             "--reserved-memory=1Mi",
             "--node-ip=10.0.0.1,fd00::1",
             "--run-roles",
+            "--provider-id=hcloud://1",
+            "--node-external-ip=203.0.113.7",
         ] {
             assert_eq!(options(flag).without_effect(&host).len(), 1, "{flag}");
         }

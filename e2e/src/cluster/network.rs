@@ -67,11 +67,6 @@ impl Cluster {
 
     /// Starts the lab on [`Network::Kubelet`], with the kubelet that is called `program` on the `PATH`.
     pub fn run_with_kubelet(mut self, program: &str) -> Result<Self> {
-        let pause = Recipe {
-            command: vec!["sleep".into(), "1d".into()],
-            ..Recipe::default()
-        };
-        self.push(&pause, "pause:1")?;
         self.init(
             "h1",
             &["--no-taint", "--ip-family", self.lab().plan().stack.name()],
@@ -81,6 +76,17 @@ impl Cluster {
             &self.token("h1", "node")?,
             &["--kubelet", "--node-label", "pool=kubelet"],
         )?;
+        self.start_kubelet(program)?;
+        self.run()?.wait_for_nodes()
+    }
+
+    /// Starts containerd and the kubelet `program` on the host `h2`, which must have joined with `--kubelet`.
+    pub fn start_kubelet(&mut self, program: &str) -> Result<()> {
+        let pause = Recipe {
+            command: vec!["sleep".into(), "1d".into()],
+            ..Recipe::default()
+        };
+        self.push(&pause, "pause:1")?;
         let home = self.layout("h2")?.root.join(KUBELET_HOME);
         let mut command = self.lab().on_host(
             "h2",
@@ -93,7 +99,7 @@ impl Cluster {
             .env("no_proxy", "*")
             .stdin(Stdio::piped());
         self.kubelet = Some(command.spawn()?);
-        self.run()?.wait_for_nodes()
+        Ok(())
     }
 
     fn wait_for_nodes(self) -> Result<Self> {

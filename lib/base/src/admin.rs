@@ -41,7 +41,11 @@ pub type AdminResponse = Response<Full<Bytes>>;
 pub struct AdminServer {
     inner: Arc<Inner>,
     has_private_metrics: bool,
+    public_pages: Option<Arc<Pages>>,
 }
+
+/// Answers the requests for some paths, and returns `None` for all other paths.
+type Pages = dyn Fn(&str) -> Option<AdminResponse> + Send + Sync;
 
 struct Inner {
     component: &'static str,
@@ -71,6 +75,7 @@ impl AdminServer {
                 slis: Slis::new(),
             }),
             has_private_metrics: false,
+            public_pages: None,
         }
     }
 
@@ -78,6 +83,17 @@ impl AdminServer {
     #[must_use]
     pub fn with_private_metrics(mut self, is_private: bool) -> Self {
         self.has_private_metrics = is_private;
+        self
+    }
+
+    /// Makes the admin ports that are served from this handle answer with `pages` where it has a page for the path. All
+    /// other paths are then served only to clients at a loopback address.
+    #[must_use]
+    pub fn with_public_pages(
+        mut self,
+        pages: impl Fn(&str) -> Option<AdminResponse> + Send + Sync + 'static,
+    ) -> Self {
+        self.public_pages = Some(Arc::new(pages));
         self
     }
 

@@ -26,6 +26,8 @@ const LOCAL_METRIC: u32 = 1024;
 pub enum NextHop<'a> {
     /// A gateway in the subnet of some link.
     Gateway(IpAddr),
+    /// The way to this address: the gateway through which the host reaches it, or else the address itself.
+    Toward(IpAddr),
     /// A gateway that is reached over this link, whatever subnets the link has.
     OnLink(IpAddr, &'a str),
     /// A link that reaches the destination without a gateway, and the preferred source address, if any.
@@ -43,6 +45,7 @@ pub fn replace(destination: IpNet, next_hop: NextHop<'_>) -> Result<()> {
         let attributes = &mut route.attributes;
         match next_hop {
             NextHop::Gateway(gateway) => attributes.push(RouteAttribute::Gateway(gateway.into())),
+            NextHop::Toward(ip) => attributes.extend(way_to(ip)?),
             NextHop::OnLink(gateway, link) => {
                 attributes.push(RouteAttribute::Gateway(gateway.into()));
                 attributes.push(RouteAttribute::Oif(index(link)?));
@@ -56,6 +59,26 @@ pub fn replace(destination: IpNet, next_hop: NextHop<'_>) -> Result<()> {
         }
         change(NewRoute(route), REPLACE)
     })
+}
+
+/// The gateway and the link of a route that leads to `ip`, as `ip route get` tells them.
+fn way_to(ip: IpAddr) -> io::Result<Vec<RouteAttribute>> {
+    let mut gateway = RouteAttribute::Gateway(ip.into());
+    let mut link = None;
+    let mut look = |response| {
+        let NewRoute(route) = response else { return };
+        for attribute in route.attributes {
+            match attribute {
+                RouteAttribute::Gateway(_) => gateway = attribute,
+                RouteAttribute::Oif(_) => link = Some(attribute),
+                _ => {}
+            }
+        }
+    };
+    let mut query = message(ip.into());
+    query.header.table = RouteHeader::RT_TABLE_UNSPEC;
+    Socket::open(SockProtocol::NetlinkRoute)?.request(GetRoute(query), 0, &mut look)?;
+    Ok(link.into_iter().chain([gateway]).collect())
 }
 
 /// Deletes the route to `destination`.

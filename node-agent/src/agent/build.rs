@@ -36,7 +36,7 @@ use crate::devices::Devices;
 use crate::host;
 use crate::host::pressure::{Limits, Pressures};
 use crate::images::Collector;
-use crate::node::{DiskMonitor, NodeReporter, taints};
+use crate::node::{DiskMonitor, NodeReporter, Registration};
 use crate::paths::Paths;
 use crate::probes::ProbeCounts;
 use crate::server::access::PodAccess;
@@ -114,8 +114,8 @@ impl Agent {
             let (context, capacity) =
                 context(&config, &name, &addresses, &services, api, apparmor)?;
             let (seen, node) = watch::channel(None);
-            let taints =
-                taints(&config.register_taints).map_err(|e| setting("register_taints")(&e))?;
+            let registration = Registration::new(&config, &addresses)
+                .map_err(|error| setting("registering the node")(&error))?;
             let runtimes = config.resolved_runtimes();
             let workers = super::Workers::default();
             let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
@@ -126,9 +126,7 @@ impl Agent {
             let node_reporter = NodeReporter {
                 client,
                 name,
-                labels: config.node_labels.clone(),
-                taints,
-                addresses,
+                registration,
                 port: server.local_addr().unwrap_or(config.listen).port(),
                 capacity,
                 allocatable: context.allocatable.clone(),

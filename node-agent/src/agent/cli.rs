@@ -36,6 +36,16 @@ pub struct Args {
     #[arg(long, value_delimiter = ',')]
     #[serde(rename = "node_ips")]
     node_ip: Vec<IpAddr>,
+    /// The IP addresses at which clients outside the cluster reach the node, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(rename = "node_external_ips")]
+    node_external_ip: Vec<IpAddr>,
+    /// Whether a cloud controller manager initializes the Node and owns its addresses [default: none]
+    #[arg(long)]
+    cloud_provider: Option<crate::config::CloudProvider>,
+    /// The cloud's name for this machine, such as hcloud://1234.
+    #[arg(long)]
+    provider_id: Option<String>,
     /// Labels for the Node, as key=value, separated by commas.
     #[arg(long, value_delimiter = ',')]
     #[serde(skip)]

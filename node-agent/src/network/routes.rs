@@ -259,7 +259,7 @@ impl RouteReconciler {
         if let Some((host, next_hop)) = self.hosts.of(Family::of(peer.pods)).zip(peer.next_hop)
             && is_direct(self.overlay, local, host, next_hop)
         {
-            return route::replace(peer.pods, NextHop::Gateway(next_hop));
+            return route::replace(peer.pods, NextHop::Toward(next_hop));
         }
         if !*vxlan_made {
             self.ensure_vxlan(own)?;
@@ -305,13 +305,8 @@ fn peers(node: &Node, own: &str, underlay: Family) -> Vec<Peer> {
     if name(node) == own {
         return Vec::new();
     }
-    let address = |family| {
-        let addresses = node.status.as_ref()?.addresses.iter().flatten();
-        let internal = addresses.filter(|address| address.type_ == "InternalIP");
-        internal
-            .filter_map(|it| it.address.parse::<IpAddr>().ok())
-            .find(|ip| Family::of(*ip) == family)
-    };
+    let addresses = corten_api::rules::node::host_addresses(node);
+    let address = |family| (addresses.iter().copied()).find(|ip| Family::of(*ip) == family);
     let peer = |pods| {
         Some(Peer {
             host: address(underlay)?,

@@ -1,27 +1,24 @@
-//! Builds the contents of this node's Node object: labels, capacity, conditions and images. The only I/O is reading the
+//! Builds the status of this node's Node object: capacity, conditions and images. The only I/O is reading the
 //! host's state.
 
 use std::collections::BTreeMap;
 
 use corten_api::messages::node::DiskState;
-use corten_api::rules::keys::{
-    LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
-};
 use corten_api::rules::node_admission::Capacity;
 use corten_api::rules::resources::is_extended_resource;
-use corten_api::rules::{ConditionStatus, TaintEffect, conditions, node_features};
+use corten_api::rules::{ConditionStatus, conditions, node_features};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints,
-    NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus,
-    NodeSystemInfo, Taint,
+    ContainerImage, DaemonEndpoint, Node, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
 use super::NodeReporter;
 use super::disks::Problems;
+use super::registration::architecture;
 use crate::devices::Resource;
 use crate::host;
 use crate::traits::ImageRecord;
@@ -42,87 +39,12 @@ const FEATURES: [&str; 4] = [
     node_features::RESTART_ALL,
 ];
 
-/// Parses taints that are given as `key=value:Effect` or `key:Effect`.
-pub fn taints(texts: &[String]) -> Result<Vec<Taint>, String> {
-    texts
-        .iter()
-        .map(|text| {
-            let (left, effect) = text
-                .rsplit_once(':')
-                .filter(|it| TaintEffect::parse(it.1) != TaintEffect::Unrecognized)
-                .ok_or_else(|| {
-                    format!(
-                        "taint {text:?} must end in :NoSchedule, :PreferNoSchedule or :NoExecute"
-                    )
-                })?;
-            let (key, value) = left
-                .split_once('=')
-                .map_or((left, None), |(k, v)| (k, Some(v)));
-            Ok(Taint {
-                key: key.to_owned(),
-                value: value.map(str::to_owned),
-                effect: effect.to_owned(),
-                time_added: None,
-            })
-        })
-        .collect()
-}
-
-fn architecture() -> &'static str {
-    crate::host::architectures()[0].0
-}
-
 /// The Node object that the agent registers.
 pub(super) fn node(reporter: &NodeReporter) -> Node {
-    let mut labels = reporter.labels.clone();
-    for (name, value) in [
-        (LABEL_HOSTNAME, reporter.name.as_str()),
-        (LABEL_OS, "linux"),
-        (LABEL_ARCH, architecture()),
-        (LABEL_OS_BETA, "linux"),
-        (LABEL_ARCH_BETA, architecture()),
-    ] {
-        labels
-            .entry(name.to_owned())
-            .or_insert_with(|| value.to_owned());
-    }
     let old = NodeStatus::default();
     Node {
-        metadata: ObjectMeta {
-            name: Some(reporter.name.clone()),
-            labels: Some(labels),
-            ..ObjectMeta::default()
-        },
-        spec: Some(NodeSpec {
-            taints: (!reporter.taints.is_empty()).then(|| reporter.taints.clone()),
-            ..NodeSpec::default()
-        }),
         status: Some(status(reporter, &old, &[], Timestamp::now())),
-    }
-}
-
-/// Copies the cordon and the administrator's taints from a `deleted` Node to its replacement. They must keep pods off
-/// the node, because a drained machine is about to be switched off.
-pub(super) fn inherit(node: &mut Node, deleted: &Node) {
-    let spec = node.spec.get_or_insert_default();
-    let old = deleted.spec.clone().unwrap_or_default();
-    spec.unschedulable = old.unschedulable;
-    // Taints with these two prefixes are not copied. Controllers set them from conditions that no longer hold.
-    let is_own =
-        |key: &str| !key.starts_with("node.kubernetes.io/") && !key.starts_with("node.corten.dev/");
-    for taint in old
-        .taints
-        .into_iter()
-        .flatten()
-        .filter(|it| is_own(&it.key))
-    {
-        let taints = spec.taints.get_or_insert_default();
-        if taints
-            .iter()
-            .all(|it| (&it.key, &it.effect) != (&taint.key, &taint.effect))
-        {
-            taints.push(taint);
-        }
+        ..reporter.registration.node()
     }
 }
 
@@ -147,16 +69,6 @@ pub(super) fn status(
     images: &[ImageRecord],
     now: Timestamp,
 ) -> NodeStatus {
-    let address = |type_: &str, address: String| NodeAddress {
-        address,
-        type_: type_.to_owned(),
-    };
-    let mut addresses: Vec<NodeAddress> = reporter
-        .addresses
-        .iter()
-        .map(|ip| address("InternalIP", ip.to_string()))
-        .collect();
-    addresses.push(address("Hostname", reporter.name.clone()));
     let handlers = reporter.handlers.iter().map(|name| NodeRuntimeHandler {
         name: Some(name.clone()),
         features: Some(NodeRuntimeHandlerFeatures {
@@ -183,7 +95,7 @@ pub(super) fn status(
         Some(all)
     };
     NodeStatus {
-        addresses: Some(addresses),
+        addresses: reporter.registration.addresses(old),
         capacity: with_extended(&reporter.capacity, Resource::capacity),
         allocatable: with_extended(&reporter.allocatable, |it| it.healthy().count()),
         conditions: Some(conditions(reporter, old, now)),
@@ -343,7 +255,7 @@ pub(super) fn differs(left: &NodeStatus, right: &NodeStatus) -> bool {
     strip(left) != strip(right)
 }
 
-/// The part of a Node's status that the node agent owns, with only the condition types that appear in `ours`. Used to
+/// The part of a Node's status that the node agent owns, with only the addresses and condition types that `ours` has too. Used to
 /// notice when others overwrite that part: the node lifecycle controller sets conditions to Unknown, and restoring a
 /// backup brings old values back.
 pub(super) fn owned(status: &NodeStatus, ours: &NodeStatus) -> NodeStatus {
@@ -352,6 +264,7 @@ pub(super) fn owned(status: &NodeStatus, ours: &NodeStatus) -> NodeStatus {
         conditions.retain(|it| (ours.conditions.iter().flatten()).any(|our| our.type_ == it.type_));
     }
     NodeStatus {
+        addresses: status.addresses.filter(|_| ours.addresses.is_some()),
         volumes_attached: None,
         volumes_in_use: None,
         ..status
@@ -385,17 +298,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_registers_again_stays_cordoned_and_dedicated() {
-        let taint = |key: &str| json!({"key": key, "effect": TaintEffect::NoSchedule});
-        let spec = |taints: &[Value]| json!({"unschedulable": true, "taints": taints});
-        let taints = [taint("dedicated"), taint("node.kubernetes.io/unreachable")];
-        let deleted = serde_json::from_value(json!({"spec": spec(&taints)})).unwrap();
-        let mut node = Node::default();
-        inherit(&mut node, &deleted);
-        assert_eq!(json!(node.spec), spec(&taints[..1]));
-    }
-
-    #[test]
     fn only_changes_to_the_reporters_own_fields_contradict_it() {
         let status = |value: Value| -> NodeStatus { serde_json::from_value(value).unwrap() };
         let ready = |status: ConditionStatus| json!({"type": "Ready", "status": status});
@@ -410,7 +312,7 @@ mod tests {
             (json!({"conditions": []}), true),
             (
                 json!({"conditions": [ready(ConditionStatus::True)], "addresses": [address]}),
-                true,
+                false,
             ),
             (
                 json!({"conditions": [ready(ConditionStatus::True)], "capacity": {"cpu": "64"}}),
@@ -428,6 +330,10 @@ mod tests {
             let found = differs(&ours, &owned(&status(shown.clone()), &ours));
             assert_eq!(found, contradicts, "{shown}");
         }
+        // Addresses contradict only a reporter that writes addresses, which it does not on a cloud.
+        let ours = status(json!({"addresses": [address]}));
+        let shown = status(json!({"addresses": [address, address]}));
+        assert!(differs(&ours, &owned(&shown, &ours)));
     }
 
     #[test]
@@ -449,21 +355,6 @@ mod tests {
             patch["status"]["allocatable"],
             json!({"cpu": "2", "a.b/c": "3", "a.b/d": null})
         );
-    }
-
-    #[test]
-    fn taint_texts() {
-        let parsed =
-            taints(&["a=b:NoSchedule".to_owned(), "c:NoExecute".to_owned()]).expect("taints");
-        let shown: Vec<_> = parsed
-            .iter()
-            .map(|t| (t.key.as_str(), t.value.as_deref(), t.effect.as_str()))
-            .collect();
-        assert_eq!(
-            shown,
-            [("a", Some("b"), "NoSchedule"), ("c", None, "NoExecute")]
-        );
-        assert!(taints(&["nonsense".to_owned()]).is_err());
     }
 
     #[test]

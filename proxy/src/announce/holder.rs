@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::load_balancer::{
-    ADDRESS, CANDIDATES, EXCLUDED_NODE, LEASE_LABEL, LEASE_NAMESPACE,
-};
+use corten_api::rules::load_balancer::{self, ADDRESS, CANDIDATES, LEASE_LABEL, LEASE_NAMESPACE};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
@@ -189,12 +187,7 @@ impl Announcer {
 
     fn is_excluded(&self) -> bool {
         let node = self.nodes.get("", &self.node);
-        node.is_none_or(|node| {
-            node.metadata
-                .labels
-                .iter()
-                .any(|labels| labels.contains_key(EXCLUDED_NODE))
-        })
+        node.is_none_or(|node| load_balancer::is_excluded(&node))
     }
 }
 

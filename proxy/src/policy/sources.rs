@@ -226,16 +226,11 @@ pub(super) fn follow_if<T: Cached>(
     });
 }
 
-/// Pairs each `InternalIP` of `node` with the address of the node's end of the VXLAN tunnel. The node agent gives that
+/// Pairs each address of the host of `node` with the address of the node's end of the VXLAN tunnel. The node agent gives that
 /// end the first address of the pod CIDR.
 fn tunnels(node: &Node) -> Vec<(IpAddr, IpAddr)> {
-    let addresses = node
-        .status
-        .iter()
-        .flat_map(|it| it.addresses.iter().flatten());
-    let ips = addresses
-        .filter(|it| it.type_ == "InternalIP")
-        .filter_map(|it| it.address.parse::<IpAddr>().ok())
+    let ips = corten_api::rules::node::host_addresses(node)
+        .into_iter()
         // The number of addresses is limited, because a node reports them itself and they count against the policy
         // budgets of namespaces.
         .take(4);

@@ -1,7 +1,7 @@
 //! Serves `spec.healthCheckNodePort` of Services with `externalTrafficPolicy: Local`.
 //!
-//! Like kube-proxy, the health check returns 200 while this node has a ready endpoint and 503 otherwise, so that load
-//! balancers avoid nodes that would drop the traffic.
+//! Like kube-proxy, the health check returns 200 while this node has a ready endpoint and current rules, and 503
+//! otherwise, so that load balancers avoid nodes that would drop the traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -13,7 +13,7 @@ use corten_api::rules::ip::Family;
 use corten_base::limit::{ClientLimit, Permit};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use http::{Response, StatusCode, header};
+use http::Response;
 use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -23,6 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::model::Model;
+use super::node_health::{Freshness, verdict};
 
 /// Header with the number of local endpoints, for weighted load balancing.
 const WEIGHT: &str = "x-load-balancing-endpoint-weight";
@@ -47,20 +48,15 @@ pub struct Health {
 }
 
 impl Health {
-    fn answer(&self) -> Response<Full<Bytes>> {
+    /// The response while the proxy's rules are current, or else while they are stale.
+    fn answer(&self, is_proxy_healthy: bool) -> Response<Full<Bytes>> {
         let body = json!({
             "service": {"namespace": self.namespace, "name": self.service},
             "localEndpoints": self.pods,
-            "serviceProxyHealthy": true,
+            "serviceProxyHealthy": is_proxy_healthy,
         });
-        let mut response = Response::new(Full::new(Bytes::from(body.to_string())));
-        if self.pods == 0 {
-            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        }
-        let headers = response.headers_mut();
-        let json = header::HeaderValue::from_static("application/json");
-        headers.insert(header::CONTENT_TYPE, json);
-        headers.insert(WEIGHT, self.pods.into());
+        let mut response = verdict(self.pods > 0 && is_proxy_healthy, &body);
+        response.headers_mut().insert(WEIGHT, self.pods.into());
         response
     }
 }
@@ -92,7 +88,10 @@ pub fn pages(model: &Model) -> BTreeMap<u16, Health> {
 
 /// The open health check node ports, each served by its own task. Dropping this value closes them.
 #[derive(Default)]
-pub struct HealthPorts(BTreeMap<u16, Open>);
+pub struct HealthPorts {
+    open: BTreeMap<u16, Open>,
+    freshness: Freshness,
+}
 
 struct Open {
     health: watch::Sender<Health>,
@@ -106,12 +105,20 @@ impl Drop for Open {
 }
 
 impl HealthPorts {
+    /// No ports yet. All ports will fail their checks while `freshness` says that the rules are stale.
+    pub fn new(freshness: Freshness) -> Self {
+        Self {
+            open: BTreeMap::new(),
+            freshness,
+        }
+    }
+
     /// Opens, closes and updates health check node ports to match `wanted`. A port that cannot be opened is tried again
     /// on the next call. With the family IPv6, the ports serve IPv4 too.
     pub async fn follow(&mut self, family: Family, wanted: BTreeMap<u16, Health>) {
-        self.0.retain(|port, _| wanted.contains_key(port));
+        self.open.retain(|port, _| wanted.contains_key(port));
         for (port, health) in wanted {
-            if let Some(open) = self.0.get(&port) {
+            if let Some(open) = self.open.get(&port) {
                 open.health.send_if_modified(|current| {
                     let differs = *current != health;
                     *current = health;
@@ -123,9 +130,9 @@ impl HealthPorts {
                 Ok(listener) => {
                     let (health, receiver) = watch::channel(health);
                     let close = Shutdown::new();
-                    let task = listen(listener, receiver, close.clone());
+                    let task = listen(listener, receiver, self.freshness.clone(), close.clone());
                     spawn("service-health", TaskKind::Background, task);
-                    self.0.insert(port, Open { health, close });
+                    self.open.insert(port, Open { health, close });
                 }
                 Err(error) => tracing::warn!(
                     %error, port, service = health.service, namespace = health.namespace,
@@ -136,7 +143,12 @@ impl HealthPorts {
     }
 }
 
-async fn listen(listener: TcpListener, health: watch::Receiver<Health>, close: Shutdown) {
+async fn listen(
+    listener: TcpListener,
+    health: watch::Receiver<Health>,
+    freshness: Freshness,
+    close: Shutdown,
+) {
     let slots = ClientLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
     loop {
         let accepted = tokio::select! {
@@ -147,7 +159,7 @@ async fn listen(listener: TcpListener, health: watch::Receiver<Health>, close: S
         match accepted {
             Ok((stream, peer)) => {
                 if let Some(slot) = slots.try_acquire(peer.ip()) {
-                    answer(stream, health.clone(), slot);
+                    answer(stream, health.clone(), freshness.clone(), slot);
                 }
             }
             // `accept` has failed, most likely because the process has too many open files. Wait for other tasks to
@@ -157,13 +169,13 @@ async fn listen(listener: TcpListener, health: watch::Receiver<Health>, close: S
     }
 }
 
-fn answer(stream: TcpStream, health: watch::Receiver<Health>, slot: Permit) {
+fn answer(stream: TcpStream, health: watch::Receiver<Health>, freshness: Freshness, slot: Permit) {
     spawn(
         "service-health-connection",
         TaskKind::Connection,
         async move {
             let service = service_fn(move |_| {
-                let answer = health.borrow().answer();
+                let answer = health.borrow().answer(freshness.is_healthy());
                 async move { Ok::<_, Infallible>(answer) }
             });
             // An error of the HTTP connection is not logged, because load balancers often disconnect early from a

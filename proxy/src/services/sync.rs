@@ -23,6 +23,7 @@ use tokio::time::Interval;
 use super::claims::{IndexedModel, Part};
 use super::health::{self, Health, HealthPorts};
 use super::model::{Model, by_port, is_skipped, service_ports};
+use super::node_health::Freshness;
 use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
 use super::{affinity, balancer, conntrack};
 use crate::{host, nft};
@@ -62,6 +63,8 @@ pub struct Sync {
     pub slices: Cache<EndpointSlice>,
     /// Publishes whether the kernel's rules are up to date.
     pub synced: watch::Sender<bool>,
+    /// Tells the health checks of load balancers for how long the rules have been out of date.
+    pub freshness: Freshness,
     /// How long syncs take.
     pub durations: Durations,
 }
@@ -115,6 +118,7 @@ impl Sync {
                 .iter()
                 .map(|s| ObjectName::of(&**s))
                 .collect(),
+            health: HealthPorts::new(self.freshness.clone()),
             ..State::default()
         };
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -188,6 +192,7 @@ impl Sync {
     /// Updates the kernel's Service rules and the health check node ports to match the caches. Returns `false` if the
     /// rules could not be applied.
     async fn apply(&self, state: &mut State) -> bool {
+        self.freshness.begin();
         let dirty = std::mem::take(&mut state.dirty);
         let mut applied = true;
         let mut pages = Vec::new();
@@ -217,6 +222,9 @@ impl Sync {
             .health
             .follow(family, pages.into_iter().collect())
             .await;
+        if applied {
+            self.freshness.succeed();
+        }
         self.synced.send_replace(applied);
         applied
     }

@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use corten_api::meta;
+use corten_api::rules::cloud::PROVIDED_NODE_IP;
 use corten_api::rules::ingress::{NODE_LABEL, PORTS_ANNOTATION};
 use corten_api::rules::network_policy::POD_SUBRESOURCE;
 use corten_api::selector::FieldSelector;
@@ -39,7 +40,7 @@ static NODE: LazyLock<Mask> = LazyLock::new(|| {
     Mask(json!({
         "metadata": {
             "name": true, "uid": true, "creationTimestamp": true,
-            "labels": {NODE_LABEL: true}, "annotations": {PORTS_ANNOTATION: true},
+            "labels": {NODE_LABEL: true}, "annotations": {PROVIDED_NODE_IP: true, PORTS_ANNOTATION: true},
         },
         "spec": {"podCIDR": true, "podCIDRs": true},
         "status": {"addresses": true, "conditions": {"type": true, "status": true}},

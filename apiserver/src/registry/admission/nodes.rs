@@ -1,13 +1,51 @@
-//! The TaintNodesByCondition admission plugin: a new Node gets the not-ready taint.
+//! Admission of Nodes. A new Node gets the not-ready taint, as with the plugin TaintNodesByCondition, and a node cannot
+//! give itself the provider ID of another.
 //!
 //! The node lifecycle controller removes the not-ready taint when the node becomes ready.
 //!
 //! Invariant: a node is never schedulable before it has been ready.
 
 use corten_api::json::Get;
+use corten_api::meta;
 use corten_api::rules::TaintEffect;
 use corten_api::rules::keys::TAINT_NOT_READY;
+use corten_api::status::Status;
 use corten_json::{Value, json};
+
+use super::Review;
+use crate::registry::Registry;
+
+/// Refuses a write by which a node gives its Node the provider ID of another Node. The cloud would give it the other's
+/// addresses, and an autoscaler that removes the one node would delete the other's machine. Upstream has no such check.
+pub(super) fn validate_provider_id(
+    registry: &Registry,
+    review: &Review<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), Status> {
+    let Some(name) = (review.context.user.node_name()).filter(|_| review.is("", "nodes")) else {
+        return Ok(());
+    };
+    let id = new.at("spec").text("providerID");
+    if id.is_empty() || old.is_some_and(|old| old.at("spec").text("providerID") == id) {
+        return Ok(());
+    }
+    // A search of the JSON text spares decoding every Node of a large cluster at each registration.
+    let text = json!(id).to_string();
+    let nodes = registry.caches().builtin("", "nodes").snapshot();
+    let holder = nodes
+        .iter()
+        .filter(|item| str::from_utf8(&item.json()).is_ok_and(|json| json.contains(&text)))
+        .map(|item| item.value())
+        .find(|other| other.at("spec").text("providerID") == id && meta::name(other) != name);
+    match holder {
+        Some(other) => Err(review.target.forbidden(&format!(
+            "node {name:?} is not allowed to take the provider ID of node {:?}; if that node is gone, delete its Node",
+            meta::name(&other)
+        ))),
+        None => Ok(()),
+    }
+}
 
 /// Adds the not-ready taint with the effect `NoSchedule` to a new Node, unless the Node already has it.
 pub(super) fn taint(node: &mut Value) {

@@ -52,6 +52,8 @@ fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error
         return Err(unreadable(snapshot));
     }
     let mut found = each(&nodes, |it| of_node(snapshot, it));
+    let shared = node::shared_addresses(nodes.as_deref().unwrap_or_default());
+    found.extend(shared.into_iter().map(|(cause, _)| cause.into()));
     found.extend(each(&api_services, |it| of_api_service(it)));
     found.extend(each(&namespaces, |it| deleted(snapshot, &**it)));
     found.extend(each(&volumes, |it| deleted(snapshot, &**it)));

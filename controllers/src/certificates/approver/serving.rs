@@ -4,7 +4,9 @@
 //! `certificatesigningrequests/selfnodeserver`. A node reports its own addresses, so grant that permission only where
 //! serving certificates have a CA of their own.
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::keys::SIGNER_KUBELET_SERVING;
+use corten_api::rules::node::host_addresses;
 use corten_client::cache::Caches;
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{ObjectName, Result};
@@ -78,7 +80,8 @@ impl Reconciler for ServingApprover {
     }
 }
 
-/// Whether the subject is the requester, and each alternative name is an address of the requester's Node.
+/// Whether the subject is the requester, and each alternative name is the name or an address of the requester's Node. A
+/// cloud may list neither the Node's name nor the address that its host has just moved to.
 fn is_for_itself(spec: &CertificateSigningRequestSpec, node: &Node) -> bool {
     let Ok(request) = signing::parse(spec) else {
         return false;
@@ -89,7 +92,12 @@ fn is_for_itself(spec: &CertificateSigningRequestSpec, node: &Node) -> bool {
         .as_ref()
         .and_then(|status| status.addresses.as_deref())
         .unwrap_or_default();
-    let is_own = |name: &String| addresses.iter().any(|own| own.address == *name);
+    let of_host = host_addresses(node);
+    let is_own = |name: &String| {
+        name == node.metadata.name()
+            || addresses.iter().any(|own| own.address == *name)
+            || name.parse().is_ok_and(|ip| of_host.contains(&ip))
+    };
     spec.username.as_ref() == Some(&subject.common_name)
         && signing::is_kubelet_serving(&subject, spec.usages.as_deref().unwrap_or_default())
         && request
@@ -106,9 +114,11 @@ mod tests {
 
     #[test]
     fn a_node_gets_a_serving_certificate_only_for_its_own_names() {
-        let addresses = json!([{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "192.0.2.1"}]);
-        let node: Node =
-            serde_json::from_value(json!({"status": {"addresses": addresses}})).unwrap();
+        let addresses = json!([{"type": "Hostname", "address": "n1.cloud.example"}, {"type": "InternalIP", "address": "192.0.2.1"}]);
+        let node: Node = serde_json::from_value(
+            json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}}),
+        )
+        .unwrap();
         for (subject, names, usage, approved) in [
             ("system:node:n1", ["n1", "192.0.2.1"], "server auth", true),
             ("system:node:n1", ["n1", "192.0.2.2"], "server auth", false),

@@ -65,12 +65,13 @@ impl ClusterConfig {
         part
     }
 
-    /// The settings that anybody with a join token may read: the API's address, the networks and the lifetime of
-    /// certificates.
+    /// The settings that anybody with a join token may read: the API's address, the cloud provider, the networks and
+    /// the lifetime of certificates.
     pub fn public_part(&self) -> Self {
         Self {
             address: self.address.clone(),
             vip: self.vip,
+            cloud_provider: self.cloud_provider,
             networks: self.networks.clone(),
             certificates: self.certificates.clone(),
             backup: Backup::default(),

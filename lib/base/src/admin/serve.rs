@@ -57,7 +57,7 @@ impl AdminServer {
                     let mut listener = TlsListener::start(listener, config, shutdown)?;
                     spawn("admin", TaskKind::Background, async move {
                         while let Some((stream, peer)) = listener.next().await {
-                            let remote = (!is_local(stream.get_ref().0)).then_some(peer);
+                            let remote = (!admin.is_local(stream.get_ref().0)).then_some(peer);
                             admin.clone().connection(stream, remote, &limit);
                         }
                     });
@@ -88,6 +88,10 @@ impl AdminServer {
                 let admin = self.clone();
                 let fit = crate::body::fit_to(&request);
                 async move {
+                    let pages = admin.public_pages.as_ref();
+                    if let Some(page) = pages.and_then(|pages| pages(request.uri().path())) {
+                        return Ok(fit(page));
+                    }
                     if !is_local && !admin.is_public(request.uri().path()) {
                         let cause = "this is served only to the same host\n";
                         return Ok(fit(refusal(StatusCode::FORBIDDEN, cause)));
@@ -120,7 +124,21 @@ impl AdminServer {
     /// Whether clients on other hosts may request `path`. The admin port has no authentication, so `/debug` is local
     /// only: profiles cost CPU time, and the errors of control loops quote objects.
     fn is_public(&self, path: &str) -> bool {
-        !(path.starts_with("/debug") || self.has_private_metrics && path.starts_with("/metrics"))
+        let is_private =
+            path.starts_with("/debug") || self.has_private_metrics && path.starts_with("/metrics");
+        !is_private && self.public_pages.is_none()
+    }
+
+    /// Whether the client is on this host. With public pages only a loopback address counts, because a proxy on this host
+    /// may forward the requests of others to the host's own address.
+    fn is_local(&self, stream: &TcpStream) -> bool {
+        let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else {
+            return false;
+        };
+        match self.public_pages {
+            Some(_) => peer.ip().to_canonical().is_loopback(),
+            None => peer.ip() == local.ip(),
+        }
     }
 
     fn answer_or_explain<B>(&self, request: &Request<B>) -> AdminResponse {
@@ -136,11 +154,6 @@ fn refusal(status: StatusCode, text: &'static str) -> AdminResponse {
     response
 }
 
-/// Whether the client is on this host.
-fn is_local(stream: &TcpStream) -> bool {
-    matches!((stream.peer_addr(), stream.local_addr()), (Ok(peer), Ok(local)) if peer.ip() == local.ip())
-}
-
 async fn plain_loop(
     admin: AdminServer,
     listener: TcpListener,
@@ -153,7 +166,7 @@ async fn plain_loop(
             () = shutdown.wait() => return,
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    let remote = (!is_local(&stream)).then_some(peer);
+                    let remote = (!admin.is_local(&stream)).then_some(peer);
                     admin.clone().connection(stream, remote, &limit);
                 }
                 Err(error) => {
