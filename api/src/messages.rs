@@ -25,6 +25,7 @@ pub mod quota;
 pub mod references;
 #[cfg(test)]
 mod tests;
+pub mod tunnel;
 pub mod webhook;
 
 /// The part of `text` between the first `before` and the next `end`, or the rest of `text` if no `end` follows. `None`

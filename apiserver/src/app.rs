@@ -33,6 +33,7 @@ use crate::access::user::User;
 use crate::bootstrap::endpoints::Advertised;
 use crate::bootstrap::{Defaults, Roles};
 use crate::config::{Checked, Config};
+use crate::dial::{Dialer, TunnelUse};
 use crate::embedding::Embedding;
 use crate::handlers::custom::Publisher;
 use crate::handlers::resource_metrics::{self, ResourceMetrics};
@@ -155,7 +156,7 @@ impl Server {
         virtual_resources::register(&registry, &authorizer, &authenticator);
         let admin = AdminServer::new("apiserver");
         caches.register(&admin);
-        let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
+        let dialer = dialer(config, &checked, &embedding, &caches, &admin)?;
         let extensions = extensions::build(config, &checked.serving, &registry, &admin)?;
         let policy = files.audit_policy;
         let (audit, audit_backends) =
@@ -166,13 +167,14 @@ impl Server {
             audit,
             admin: admin.clone(),
             zpages: ZPages::new(&corten_json::Value::of(config)),
-            rest: rest_handler(&registry, agents.clone()),
+            rest: rest_handler(&registry, Agents::new(&dialer)),
             grpc: grpc_handler(grpc::routes(Arc::clone(&registry))),
             publisher: Some(Publisher::new(&caches, Arc::clone(&extensions.discovery))),
             streaming: Streaming {
                 objects,
                 authorizer: Arc::clone(&authorizer),
-                agents,
+                agents: Agents::new(&dialer),
+                dialer,
                 simulated_nodes: embedding.simulated_nodes,
             },
             extensions,
@@ -301,6 +303,25 @@ fn defaults(
         has_ingress: None,
         ..all
     }
+}
+
+/// Builds the dialer for nodes and pods, which `caches` then use for the endpoints of Services.
+fn dialer(
+    config: &Config,
+    checked: &Checked,
+    embedding: &Embedding,
+    caches: &Caches,
+    admin: &AdminServer,
+) -> Result<Arc<Dialer>, TlsError> {
+    let tunnel_use = if embedding.has_additions() {
+        config.node_tunnels.unwrap_or_default()
+    } else {
+        TunnelUse::Never
+    };
+    let dialer = Dialer::new(tunnel_use, checked.agents.as_ref())?;
+    dialer.register(admin);
+    caches.set_dialer(Arc::clone(&dialer));
+    Ok(dialer)
 }
 
 fn rest_handler(registry: &Arc<Registry>, agents: Option<Agents>) -> Handler {

@@ -20,6 +20,7 @@ pub use front_proxy::FrontProxy;
 pub use security::Security;
 
 use crate::access::tokens::JWKS_PATH;
+use crate::dial::TunnelUse;
 use crate::fairness::max_in_flight::InFlight;
 use crate::registry::allocators::PortRange;
 use crate::storage::{Raise, cache, history};
@@ -101,6 +102,10 @@ pub struct Config {
     /// File with the CA certificate that verifies the node agents' serving certificates. Default: `client_ca_file`.
     #[arg(long)]
     pub kubelet_certificate_authority: Option<PathBuf>,
+    /// When the API server reaches a node and its pods through the tunnel that the node's agent holds open: `auto` if
+    /// it cannot dial the agent, `always` whenever the node has a tunnel, or `never`. Default: `auto`.
+    #[arg(long)]
+    pub node_tunnels: Option<TunnelUse>,
     /// Aggregation and request-header authentication.
     #[command(flatten)]
     pub front_proxy: FrontProxy,

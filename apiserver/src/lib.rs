@@ -16,6 +16,7 @@
 //! fairness   API Priority and Fairness, throttling of lists and watches
 //! access     authentication, authorization, tokens, audit
 //! outbound   the HTTPS client for webhooks and aggregated API servers
+//! dial       connections to nodes and pods, direct or through a node's tunnel
 //! objects    the traits through which lower layers read API objects
 //! section    reads upstream's configuration files field by field
 //! http       request parsing, responses, compression, request metrics
@@ -26,6 +27,7 @@ pub mod access;
 pub mod app;
 pub mod bootstrap;
 pub mod config;
+pub mod dial;
 pub mod embedding;
 pub mod fairness;
 pub mod handlers;

@@ -22,7 +22,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
@@ -30,6 +29,7 @@ pub use corten_base::tls::external::{Identity, Trust};
 pub use credentials::Credentials;
 pub use destination::{Address, Destination, Resolver, ServiceReference, Unresolved};
 
+use crate::dial::{self, Purpose};
 use crate::http::request::{Body, full};
 use crate::http::respond::JSON;
 use pool::Pool;
@@ -67,6 +67,8 @@ pub struct Options {
     pub bearer_token: Option<String>,
     /// Looks up the endpoints of a Service. Required if the client's destination is a Service.
     pub resolver: Option<Arc<dyn Resolver>>,
+    /// Which of the limits of a node's tunnel the connections to a Service count against.
+    pub purpose: Purpose,
 }
 
 /// A client for one destination. It owns its connection pool, so keep it between calls.
@@ -77,6 +79,7 @@ pub struct Client {
     authorization: Option<HeaderValue>,
     connector: TlsConnector,
     resolver: Option<Arc<dyn Resolver>>,
+    purpose: Purpose,
     pool: Pool,
 }
 
@@ -93,6 +96,7 @@ impl Client {
         Ok(Self {
             authorization: token.transpose()?,
             resolver: options.resolver,
+            purpose: options.purpose,
             ..Self::with_connector(destination, connector)?
         })
     }
@@ -106,6 +110,7 @@ impl Client {
             authorization: None,
             connector,
             resolver: None,
+            purpose: Purpose::default(),
             pool: Pool::default(),
             destination,
         })
@@ -298,9 +303,11 @@ impl Client {
 
     async fn connect(&self, address: &Address) -> Result<SendRequest<Body>, String> {
         let failed = |error: std::io::Error| format!("dial tcp {address}: {error}").to_lowercase();
-        let stream = TcpStream::connect((address.host.as_str(), address.port)).await;
+        let stream = match &self.resolver {
+            Some(resolver) => resolver.connect(address, self.purpose).await,
+            None => dial::direct(&address.host, address.port).await,
+        };
         let stream = stream.map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
         let handshake = self.connector.connect(self.server_name.clone(), stream);
         let stream = handshake.await.map_err(|error| format!("tls: {error}"))?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;

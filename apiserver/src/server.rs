@@ -36,7 +36,7 @@ use connection::Connection;
 use drain::Drain;
 
 /// The maximum number of concurrent connections to the API server. Each node has two: one from its node agent and one
-/// from its proxy.
+/// from its proxy. Tunnels have a limit of their own.
 const CONNECTIONS: usize = 50_000;
 /// The maximum number of concurrent connections from one IP address. It is high because behind a load balancer all
 /// nodes of a cluster have the same address.

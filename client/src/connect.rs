@@ -117,6 +117,17 @@ impl Connector {
     }
 }
 
+/// The host and port of each API server that `config` knows at this moment: those in its file of live servers, and the
+/// configured ones. Invalid URLs are left out.
+pub async fn addresses(config: &ClientConfig) -> Vec<(String, u16)> {
+    let configured = config.servers.iter().map(|text| Server::parse(text));
+    let configured: Vec<Server> = configured.flatten().collect();
+    let all = live::candidates(config.servers_file.as_deref(), &configured, 0).await;
+    all.into_iter()
+        .map(|server| (server.host, server.port))
+        .collect()
+}
+
 /// Checks the configuration and loads its certificates.
 fn connector(config: &ClientConfig) -> Result<Arc<Connector>> {
     let servers = config

@@ -70,7 +70,7 @@ fn scenario(cluster: &Cluster) -> Result<()> {
             }
         })
     };
-    deploy(cluster)?;
+    cluster.apply(&extensions(cluster)?)?;
 
     step("the example policies");
     cluster.apply(include_str!("../../examples/admission-policies.yaml"))?;
@@ -139,7 +139,9 @@ fn follow_runbook(cluster: &Cluster, heading: &str) -> Result<()> {
     Ok(())
 }
 
-fn deploy(cluster: &Cluster) -> Result<()> {
+/// Pushes the image of the pod `tea`, and returns the manifest that runs it on h2. The pod serves the aggregated API of
+/// `cups`, and a webhook that denies ResourceQuotas.
+pub(crate) fn extensions(cluster: &Cluster) -> Result<String> {
     // The certificate is self-signed and marked as a CA, like those that `openssl req -x509` makes.
     let mut params = rcgen::CertificateParams::new(["tea.kube-system.svc".to_owned()])?;
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -179,7 +181,5 @@ fn deploy(cluster: &Cluster) -> Result<()> {
                 "clientConfig": {"service": service(9443), "caBundle": bundle},
                 "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["resourcequotas"]}]}]},
     ]);
-    cluster
-        .apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
-        .map(drop)
+    Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
 }

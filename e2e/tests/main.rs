@@ -28,6 +28,7 @@ mod kubectl;
 mod kubelet;
 mod messy;
 mod metrics;
+mod nat;
 mod outage;
 mod pod_lifecycle;
 mod pods;

@@ -37,6 +37,7 @@ use crate::pod::Event;
 use crate::pod::resize::Allocation;
 use crate::server::AgentServer;
 use crate::traits::PodRef;
+use crate::tunnel::Tunnels;
 use crate::worker::context::NodeContext;
 use crate::worker::{self, WorkerHandle};
 use eviction::Evictor;
@@ -89,6 +90,7 @@ impl Agent {
             );
             let allocator = adopt_all(&context, &workers).await;
             let gate = Admission::new(&context, &node_reporter, &node, &caches);
+            hold_tunnels(&config, &node_reporter, &server, &admin, &shutdown);
             tasks::spawn(
                 "node",
                 TaskKind::Critical,
@@ -136,6 +138,26 @@ impl Agent {
             caches.trigger();
             tracing::info!("node agent is stopping; containers keep running");
         })
+    }
+}
+
+/// Starts the task that keeps a tunnel open to each API server until `stop`, unless tunnels are turned off.
+fn hold_tunnels(
+    config: &Config,
+    reporter: &NodeReporter,
+    server: &AgentServer,
+    admin: &AdminServer,
+    stop: &Shutdown,
+) {
+    if config.tunnel
+        && let Some(tunnels) = Tunnels::new(&reporter.name, &config.client, server, admin)
+    {
+        let running = tunnels.run(
+            reporter.client.clone(),
+            reporter.recorder.clone(),
+            reporter.seen.subscribe(),
+        );
+        spawn_until("tunnels", stop, running);
     }
 }
 

@@ -76,6 +76,9 @@ pub struct Config {
     pub tls_cert: Option<PathBuf>,
     /// The file with the private key for `tls_cert`.
     pub tls_key: Option<PathBuf>,
+    /// Whether the agent keeps a tunnel open to each API server. An API server that cannot dial the node, as behind NAT,
+    /// needs it for logs, exec, resource metrics and the webhooks in the node's pods.
+    pub tunnel: bool,
     /// The addresses of cluster DNS, which pods get as their name servers. If empty, pods with the DNS policy
     /// `ClusterFirst` get the host's DNS settings.
     pub cluster_dns: Vec<IpAddr>,
@@ -253,6 +256,7 @@ impl Default for Config {
             tls_ca: None,
             tls_cert: None,
             tls_key: None,
+            tunnel: true,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             cluster_domain: "cluster.local".to_owned(),
             pod_cidrs: Vec::new(),

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! agent             the main loop, admission, eviction and the command line
+//! tunnel            the tunnels through which API servers reach this node
 //! server, node      the HTTPS server; the Node object and its Lease
 //! worker            performs the actions of one pod
 //! testing           simple services for tests
@@ -44,6 +45,7 @@ pub mod stats;
 pub mod testing;
 pub mod traits;
 pub mod tree;
+mod tunnel;
 pub mod volumes;
 pub mod worker;
 

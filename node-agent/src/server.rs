@@ -12,6 +12,7 @@
 pub mod access;
 mod cadvisor;
 pub mod cri;
+mod entrance;
 mod logs;
 mod netns;
 pub mod pod_resources;
@@ -32,7 +33,7 @@ use std::time::Duration;
 
 use corten_base::admin::AdminServer;
 use corten_base::limit::ClientLimit;
-use corten_base::net::{Accept, Listener, Stream};
+use corten_base::net::{Accept, Io, Listener};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{TlsListener, peer_identity};
@@ -41,6 +42,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio_rustls::server::TlsStream;
 
+pub use self::entrance::Entrance;
+use self::entrance::Listeners;
 use self::scrapers::Peer;
 pub use self::scrapers::Scrapers;
 use access::PodAccess;
@@ -70,7 +73,8 @@ pub struct AgentServer {
     access: Arc<dyn PodAccess>,
     admin: AdminServer,
     scrapers: Option<Arc<Scrapers>>,
-    listener: Listener,
+    listener: Listeners,
+    entrance: Entrance,
     tls: Arc<rustls::ServerConfig>,
 }
 
@@ -83,11 +87,13 @@ impl AgentServer {
         access: Arc<dyn PodAccess>,
         admin: AdminServer,
     ) -> std::io::Result<Self> {
+        let (listener, entrance) = Listeners::new(Listener::bind(addr).await?);
         Ok(Self {
             access,
             admin,
             scrapers: None,
-            listener: Listener::bind(addr).await?,
+            listener,
+            entrance,
             tls,
         })
     }
@@ -97,6 +103,16 @@ impl AgentServer {
     pub fn with_scrapers(mut self, scrapers: Scrapers) -> Self {
         self.scrapers = Some(Arc::new(scrapers));
         self
+    }
+
+    /// A handle for passing connections from tunnels to this server.
+    pub fn entrance(&self) -> Entrance {
+        self.entrance.clone()
+    }
+
+    /// The pods that this server gives access to.
+    pub fn pods(&self) -> Arc<dyn PodAccess> {
+        Arc::clone(&self.access)
     }
 
     /// The bound address.
@@ -154,7 +170,7 @@ impl AgentServer {
     }
 }
 
-async fn serve(stream: TlsStream<Stream>, router: route::Router) {
+async fn serve(stream: TlsStream<Box<dyn Io>>, router: route::Router) {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     if !router.allowed {
         builder
@@ -184,7 +200,7 @@ async fn serve(stream: TlsStream<Stream>, router: route::Router) {
 }
 
 /// User and groups of the client certificate.
-fn identity(stream: &TlsStream<Stream>) -> Option<(String, Vec<String>)> {
+fn identity(stream: &TlsStream<Box<dyn Io>>) -> Option<(String, Vec<String>)> {
     let leaf = stream.get_ref().1.peer_certificates()?.first()?;
     let identity = peer_identity(leaf).ok()?;
     Some((identity.common_name, identity.organizations))

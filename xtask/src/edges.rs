@@ -90,6 +90,12 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten-base"],
         dev: &[],
     },
+    // `corten-tunnel` has both ends of the tunnel between a node agent and an API server (docs/decisions/0072).
+    Edges {
+        name: "corten-tunnel",
+        normal: &["corten-base"],
+        dev: &[],
+    },
     // Backups reach a store member only through its gRPC API, so this crate does not depend on `corten-store`
     // (docs/decisions/0014).
     Edges {
@@ -135,6 +141,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-cel",
             "corten-api",
             "corten-http2",
+            "corten-tunnel",
         ],
         dev: &["corten-store-services", "corten-client"],
     },
@@ -165,6 +172,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-net",
             "corten-supervisor",
             "corten-syntax",
+            "corten-tunnel",
         ],
         dev: COMPONENT_TESTS,
     },
@@ -321,7 +329,12 @@ pub(crate) const TABLE: &[Edges] = &[
     // build.
     Edges {
         name: "corten-bench",
-        normal: &["corten-base", "corten-proto", "corten-store-core"],
+        normal: &[
+            "corten-base",
+            "corten-proto",
+            "corten-store-core",
+            "corten-tunnel",
+        ],
         dev: &[],
     },
     // The comparison with upstream gets Corten's scores from the scheduler's pure core (docs/decisions/0053).

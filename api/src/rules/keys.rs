@@ -62,6 +62,9 @@ pub const HOST_REPORT: &str = "corten.dev/host-report";
 /// An annotation that the host daemon sets on its Node. It holds, as JSON, the host's report on how its settings differ
 /// from the cluster's configuration, and on the progress of a change.
 pub const CONFIG_REPORT: &str = "corten.dev/config-report";
+/// An annotation that the node agent sets on its Node while it lacks a tunnel to an API server, and for ten minutes
+/// after a tunnel was cut during a log, exec or port-forward. It holds a message that says what has happened.
+pub const TUNNEL_PROBLEM: &str = "corten.dev/tunnel-problem";
 /// The label that has the value `true` on the simulated nodes of a test cluster. No node agent runs on such a node.
 pub const LABEL_SIMULATED_NODE: &str = "simulation.corten.dev/node";
 /// The ConfigMap in `kube-system` that says which revision of the cluster's configuration is in force, and how far a

@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use super::Server;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::bootstrap;
+use crate::bootstrap::endpoints::StorePresence;
 use crate::fairness::seats::Seats;
 use crate::objects::Objects;
 use crate::registry::{Registry, allocators, create_system_objects, maintain_definitions};
@@ -50,6 +51,10 @@ pub(super) fn start(
     super::security::start(server);
     let stopping = stopping.clone();
     let shutdown = &server.inner;
+    // The tunnels outlast the draining of requests, which may need webhooks behind them.
+    if let Some(tunnels) = server.chain.dialer().tunnels() {
+        tunnels.start(&server.advertised.server, shutdown);
+    }
     spawn(
         "watch-cache",
         TaskKind::Critical,
@@ -100,6 +105,10 @@ fn start_bootstrap(
     let aggregator = server.chain.extensions.aggregator.clone();
     let client_ca = server.client_ca.clone();
     let node_name = server.node_name.clone();
+    let living = Arc::new(StorePresence {
+        store: registry.store.clone(),
+        tunnels: server.chain.dialer().tunnels().cloned(),
+    });
     let seats = server.chain.seats().map(Arc::clone);
     spawn("bootstrap", TaskKind::Critical, async move {
         let mut advertising = None;
@@ -110,7 +119,6 @@ fn start_bootstrap(
                 bootstrap::client_ca::start(&objects, client_ca, &stop);
             }
             bootstrap::token_tracking::start(&objects, &stop);
-            let living = Arc::new(registry.store.clone());
             let (attempted, first_attempt) = oneshot::channel();
             advertising = Some(bootstrap::endpoints::start(
                 &objects, living, advertised, attempted, &stopping,

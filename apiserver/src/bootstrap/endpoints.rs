@@ -17,9 +17,11 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::ticks;
 use corten_json::{Value, json};
+use corten_tunnel::Server;
 use tokio::sync::oneshot;
 
 use super::create;
+use crate::dial::Tunnels;
 use crate::objects::{Objects, Resource};
 use crate::storage::Store;
 
@@ -64,21 +66,38 @@ pub trait Presence: Send + Sync + 'static {
     async fn living(&self, port: u16) -> Result<BTreeSet<SocketAddr>, Status>;
 }
 
+/// The record of the live API servers in the store.
+pub struct StorePresence {
+    pub store: Store,
+    /// The nodes' tunnels, which are told the live servers each time that those are read. `None` if the API server
+    /// accepts no tunnels.
+    pub tunnels: Option<Arc<Tunnels>>,
+}
+
 #[async_trait]
-impl Presence for Store {
+impl Presence for StorePresence {
     async fn announce(&self, server: &str, address: SocketAddr) -> Result<(), Status> {
-        Ok(Self::announce(self, server, encode_lease(address), LEASE_TTL).await?)
+        Ok(self
+            .store
+            .announce(server, encode_lease(address), LEASE_TTL)
+            .await?)
     }
 
     async fn withdraw(&self, server: &str) -> Result<(), Status> {
-        Ok(Self::withdraw(self, server).await?)
+        Ok(self.store.withdraw(server).await?)
     }
 
     async fn living(&self, port: u16) -> Result<BTreeSet<SocketAddr>, Status> {
-        let leases = self.announced().await?.into_iter();
-        Ok(leases
-            .filter_map(|(server, value)| decode_lease(&server, &value, port))
-            .collect())
+        let leases = self.store.announced().await?.into_iter();
+        let servers = Vec::from_iter(leases.filter_map(|(id, value)| {
+            let address = decode_lease(&id, &value, port)?;
+            Some(Server { id, address })
+        }));
+        let addresses = servers.iter().map(|server| server.address).collect();
+        if let Some(tunnels) = &self.tunnels {
+            tunnels.set_servers(servers);
+        }
+        Ok(addresses)
     }
 }
 

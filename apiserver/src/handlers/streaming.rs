@@ -1,8 +1,8 @@
 //! Forwards requests for the pod subresources `log`, `exec`, `attach` and `portforward` to the pod's node agent. The
 //! submodule `proxy` handles the `proxy` subresources.
 //!
-//! The node agent implements WebSocket and SPDY, and this module only copies bytes. A connection upgrade also requires
-//! permission for the verb `create`.
+//! The node agent implements WebSocket and SPDY, and this module copies bytes. It only adds an exit status to a session
+//! that has lost its node. A connection upgrade also requires permission for the verb `create`.
 //!
 //! Invariant: the node agent sees the API server's client certificate and none of the caller's credentials. Of the
 //! agent's response headers, the caller sees only those that an upgrade needs.
@@ -10,6 +10,7 @@
 pub(crate) mod admission;
 mod agent;
 mod container;
+mod exit_status;
 mod location;
 mod pipe;
 mod proxy;
@@ -39,6 +40,7 @@ pub(super) use proxy::forwarded_headers;
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
+use crate::dial::Dialer;
 use crate::http::request::{Body, empty, relayed};
 use crate::http::verb::Verb;
 use crate::objects::{Objects, Resource};
@@ -50,6 +52,8 @@ pub struct Streaming {
     /// The authorizer that checks the verb `create`, which connection upgrades for exec, attach and port-forward
     /// require.
     pub authorizer: Arc<ClusterAuthorizer>,
+    /// Opens the connections to pods, and to other ports of nodes.
+    pub dialer: Arc<Dialer>,
     /// The client for connections to node agents. `None` if the API server has no client certificate for them.
     pub agents: Option<Agents>,
     /// Whether requests for simulated nodes and their pods are refused. Only a test cluster has such nodes.
@@ -102,7 +106,7 @@ impl Streaming {
             .then(|| agents.shares.take(node_name, &info.namespace))
             .transpose()?;
         let connection = agents.connect(node_name, &node, None).await?;
-        let response = forward(connection, request, location, upgrade).await?;
+        let response = forward(connection, request, location, &info.subresource).await?;
         let hold_share = move |error| {
             let _held = &share;
             error
@@ -208,8 +212,9 @@ async fn forward(
     mut connection: agent::Connection,
     mut request: Request<Body>,
     location: Location,
-    upgrade: bool,
+    subresource: &str,
 ) -> Result<Response<Body>, Status> {
+    let upgrade = request.headers().contains_key(UPGRADE);
     let client_side = upgrade.then(|| hyper::upgrade::on(&mut request));
     let mut outgoing = Request::new(empty());
     *outgoing.method_mut() = request.method().clone();
@@ -228,11 +233,10 @@ async fn forward(
     let switched = reply.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(client_side)) = (switched, client_side) {
         let agent_side = hyper::upgrade::on(&mut reply);
-        spawn(
-            "stream",
-            TaskKind::Connection,
-            pipe(client_side, agent_side),
-        );
+        let session = exit_status::Session::of_response(reply.headers(), &connection.host)
+            .filter(|_| matches!(subresource, "exec" | "attach"));
+        let piping = pipe::pipe_session(client_side, agent_side, session);
+        spawn("stream", TaskKind::Connection, piping);
         let mut response = Response::new(empty());
         *response.status_mut() = reply.status();
         for (name, value) in reply.headers() {

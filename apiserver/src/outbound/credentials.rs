@@ -56,7 +56,7 @@ mod tests {
             ("a.c.svc", 8443, "*"),
         ] {
             let host = host.to_owned();
-            let found = credentials.of(&Address { host, port });
+            let found = credentials.of(&Address::new(host, port));
             assert_eq!(found.bearer_token.as_deref(), Some(expected));
         }
     }

@@ -2,12 +2,14 @@
 //!
 //! Invariant: a Service's certificate is verified for `<name>.<namespace>.svc`, whichever address is dialed.
 
-use std::fmt;
+use std::{fmt, io};
 
 use corten_json::Value;
+use futures::future::BoxFuture;
 use http::Uri;
 
 use super::Error;
+use crate::dial::{self, Connection, PodName, Purpose};
 
 pub(super) const HTTPS_PORT: u16 = 443;
 
@@ -16,6 +18,8 @@ pub(super) const HTTPS_PORT: u16 = 443;
 pub struct Address {
     pub host: String,
     pub port: u16,
+    /// The pod that has this address, if the address is an endpoint of a Service that names one.
+    pub pod: Option<PodName>,
 }
 
 /// A port of a Service.
@@ -41,11 +45,20 @@ pub enum Unresolved {
     Simulated(String),
 }
 
-/// Finds the addresses behind a Service. The watch cache implements it.
+/// Finds the addresses behind a Service, and connects to them. The watch cache implements it.
 pub trait Resolver: Send + Sync {
     /// Returns the addresses of the Service's endpoints, in a stable order. A successful result has at least one
     /// address.
     fn resolve(&self, service: &ServiceReference) -> Result<Vec<Address>, Unresolved>;
+
+    /// Connects to one of the addresses that [`Resolver::resolve`] has returned. By default it is dialed directly.
+    fn connect<'a>(
+        &'a self,
+        address: &'a Address,
+        _purpose: Purpose,
+    ) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(dial::direct(&address.host, address.port))
+    }
 }
 
 /// Where an outbound HTTPS client sends its requests: the server, and the default URL path.
@@ -78,6 +91,7 @@ impl Destination {
             address: Address {
                 host: authority.host().trim_matches(['[', ']']).to_owned(),
                 port: authority.port_u16().unwrap_or(HTTPS_PORT),
+                pod: None,
             },
             service: None,
             authority: authority.to_string(),
@@ -110,7 +124,7 @@ impl Destination {
         let host = format!("{name}.{namespace}.svc");
         Self {
             authority: format!("{host}:{port}"),
-            address: Address { host, port },
+            address: Address::new(host, port),
             service: Some(ServiceReference {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
@@ -128,6 +142,17 @@ impl Destination {
         let port = port.and_then(|port| u16::try_from(port).ok());
         let port = port.unwrap_or(HTTPS_PORT);
         Self::service(text("namespace"), text("name"), port, text("path"))
+    }
+}
+
+impl Address {
+    /// An address that belongs to no known pod.
+    pub fn new(host: String, port: u16) -> Self {
+        Self {
+            host,
+            port,
+            pod: None,
+        }
     }
 }
 

@@ -36,6 +36,7 @@ use crate::access::authn::{Authenticator, Peer, bearer, controller, impersonatio
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
+use crate::dial::{Credential, Dialer, Tunnels};
 use crate::fairness::max_in_flight::{InFlight, Limits, Slot};
 use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
 use crate::handlers::aggregation::Aggregator;
@@ -241,6 +242,11 @@ impl FilterChain {
         }
     }
 
+    /// The dialer for nodes and pods.
+    pub fn dialer(&self) -> &Arc<Dialer> {
+        &self.streaming.dialer
+    }
+
     /// Serves a request. Errors and panics become Status responses.
     pub async fn handle(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
         let mut record = RequestRecord::of(&request, peer, &self.audit);
@@ -356,6 +362,15 @@ impl FilterChain {
             self.authorizer
                 .require(&Attributes::of_request(&user, &info))
                 .await?;
+        }
+
+        // A request for a tunnel is the only one whose handler needs the connection's certificate.
+        if let Some(tunnels) = self
+            .dialer()
+            .tunnels()
+            .filter(|_| Tunnels::is_request(&info))
+        {
+            return tunnels.accept(&info, node_credential(peer, &user), request);
         }
 
         // The message is read only for Corten's own gRPC service. The gRPC handler rejects any other path at once,
@@ -485,6 +500,15 @@ impl FilterChain {
         };
         response.map(|body| body.map_err(hold_record).boxed_unsync())
     }
+}
+
+/// The node's certificate with which the client has connected, if the request acts as that same `user`.
+fn node_credential(peer: &Peer, user: &User) -> Option<Credential> {
+    let holder = peer.user.as_deref().filter(|holder| *holder == user)?;
+    Some(Credential {
+        node: holder.node_name()?.to_owned(),
+        expiry: Box::pin(super::connection::wait_until(peer.expires)),
+    })
 }
 
 /// Whether a request may be CPU-heavy and should run in a task of its own. Even a small body can be costly, so this is

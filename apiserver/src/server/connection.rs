@@ -237,7 +237,7 @@ fn goaway_before(expires: Option<Timestamp>) -> Option<Timestamp> {
 }
 
 /// Waits until the host's wall clock reaches `time`. Never returns if `time` is `None`.
-async fn wait_until(time: Option<Timestamp>) {
+pub(super) async fn wait_until(time: Option<Timestamp>) {
     /// The longest sleep before the wall clock is read again. The wall clock can jump, and timers do not count the time
     /// that the machine is suspended.
     const CHECK_INTERVAL: Duration = Duration::from_secs(3600);

@@ -36,8 +36,8 @@ mod watch;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -65,6 +65,7 @@ pub use watch::{Delivery, Watch, WatchStart};
 
 use budget::Budget;
 
+use crate::dial::Dialer;
 use crate::storage::{self, ProgressRequests, ROOT, Raise, Revision, Store};
 
 /// The time that one read waits for the API server's cache to reach the `resourceVersion` that the read needs.
@@ -117,6 +118,8 @@ pub struct Caches {
     lacks_key: AtomicBool,
     /// Whether Services are resolved without the endpoints that belong to the pods of simulated nodes.
     simulated_nodes: AtomicBool,
+    /// Connects to the endpoints of Services. Until it is set, they are dialed directly.
+    dialer: OnceLock<Arc<Dialer>>,
 }
 
 impl Caches {
@@ -158,6 +161,7 @@ impl Caches {
             log: LoopLog::default(),
             lacks_key: AtomicBool::new(false),
             simulated_nodes: AtomicBool::new(false),
+            dialer: OnceLock::new(),
         })
     }
 

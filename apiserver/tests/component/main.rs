@@ -18,4 +18,5 @@ mod pods;
 mod resources;
 mod security;
 mod shutdown;
+mod tunnels;
 mod watches;

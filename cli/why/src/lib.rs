@@ -22,6 +22,7 @@
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
 //! cloud                     what a cloud controller manager has not done
 //! host                      what a host's daemon reports about its disks, clock and keys
+//! tunnel                    what a node's agent reports about its tunnels to the API servers
 //! snapshot                  what has been read, and what is missing
 //! namespace_start           which changes are those of an earlier namespace
 //! finding                   symptoms, causes and commands
@@ -60,6 +61,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tunnel;
 mod workload;
 
 pub use change::LastChange;

@@ -335,6 +335,11 @@ pub enum Reason {
     /// A pod cannot be scheduled, because it would spread the pods more unevenly than its topology spread constraints
     /// allow.
     TopologySpread,
+    /// A node's tunnel to an API server was cut within the last ten minutes, while logs or execs went through it.
+    TunnelCut,
+    /// A node has no tunnel to one of the API servers. Unless that server can dial the node, it cannot serve the node's
+    /// logs, execs and metrics, or call the webhooks in its pods.
+    TunnelMissing,
     /// A pod that is being deleted remains, because a process of it waits in the kernel and outlives SIGKILL.
     Unkillable,
     /// An object has a symptom that `corten why` cannot explain, perhaps because it could not read everything that it

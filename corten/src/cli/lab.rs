@@ -102,6 +102,11 @@ enum Subcommands {
         /// The lab host to reconnect, as in h1.
         host: String,
     },
+    /// Put a host's network segment behind NAT, so that the other segments cannot connect to it.
+    Nat {
+        /// A lab host outside of the first segment, as in h2.
+        host: String,
+    },
     /// Show a role's log.
     Logs {
         /// The lab host on which the role runs, as in h1.
@@ -221,6 +226,7 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
         Some(Subcommands::Kill(which)) => open()?.kill_host(&which.host, which.role),
         Some(Subcommands::Cut { host }) => open()?.cut(&host),
         Some(Subcommands::Heal { host }) => open()?.heal(&host),
+        Some(Subcommands::Nat { host }) => open()?.masquerade(&host),
         Some(Subcommands::Logs { host, role, follow }) => {
             let file = open()?.log_file(&host, role)?;
             logs::show_file(&file, LOG_LINES, follow, &output::write_bytes)

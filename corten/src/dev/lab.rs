@@ -223,6 +223,11 @@ impl Lab {
         net::cut(&self.plan, self.host(host)?)
     }
 
+    /// Puts the network segment of `host` behind NAT, so that the other segments can open no connection to it.
+    pub fn masquerade(&self, host: &str) -> Result<()> {
+        net::masquerade(&self.plan, self.host(host)?)
+    }
+
     /// Reconnects a partitioned host.
     pub fn heal(&self, host: &str) -> Result<()> {
         net::heal(&self.plan, self.host(host)?)

@@ -204,6 +204,8 @@ fn node_agent(settings: &HostSettings) -> corten_node_agent::Config {
         image_gc_high_threshold: DISK_USED_PERCENT,
         image_gc_low_threshold: DISK_USED_PERCENT - 2,
         pressure_disk_percent: DISK_LEFT_PERCENT,
+        // The only API server is in the same process.
+        tunnel: false,
         ..settings.node_agent()
     }
 }

@@ -36,6 +36,8 @@ pub(super) fn apiserver(plane: &ControlPlane) -> corten_apiserver::Config {
         bind_address: Some(listen(ports::API).ip()),
         advertise_file: Some(secret_file(ADVERTISE)),
         audit_log_path: Some("-".into()),
+        // The API servers' pods are in the network of the management cluster, which has no routes to the hosted pods.
+        node_tunnels: Some(corten_apiserver::dial::TunnelUse::Always),
         ..settings::apiserver(&pki(), &plane.networks())
     }
 }

@@ -161,6 +161,7 @@ impl NodeRequest<'_> {
             // A node agent may read all Nodes. It needs routes to the pods of other nodes, and Node objects contain no
             // secrets.
             (Verb::Get | Verb::List | Verb::Watch, "") => allow(),
+            (Verb::Create, corten_tunnel::SUBRESOURCE) if asked.name == self.node => allow(),
             _ => no_opinion(""),
         }
     }

@@ -82,6 +82,7 @@ impl Backend {
                     aggregator.identity.clone().ok_or_else(missing)?,
                 )),
                 resolver: Some(aggregator.registry.caches.clone()),
+                purpose: crate::dial::Purpose::Aggregation,
                 ..Options::default()
             };
             Client::new(Destination::of_reference(&spec["service"]), options)

@@ -25,12 +25,12 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::pipe::pipe;
 use super::{DROPPED, Streaming, agent};
 use crate::access::user::Caller;
+use crate::dial::{CONNECT_TIMEOUT, Connection, Node, Purpose};
 use crate::http::request::{Body, RequestInfo, empty, full, relayed};
 use crate::objects::Resource;
 use destination::{Destination, Name};
@@ -105,19 +105,32 @@ impl Streaming {
             let message = format!("the pod at {address} is simulated, and cannot answer");
             return Err(Status::service_unavailable(message));
         }
-        dial(to).await
+        let pod = to
+            .pod
+            .as_ref()
+            .ok_or_else(|| Status::internal("the backend is no pod"))?;
+        let object = self
+            .objects
+            .get(Resource::core("nodes"), "", &pod.node)
+            .await?;
+        let node = object.map(|object| Node::new(&pod.node, &object));
+        let connecting = self
+            .dialer
+            .pod(node.as_ref(), &pod.name, to.address, Purpose::Proxy);
+        dial(to, connecting).await
     }
 
     /// Connects to a node for `nodes/proxy`: to its node agent, or to another port of the node if `name` has one.
     async fn node(&self, info: &RequestInfo, name: &Name<'_>) -> Result<agent::Connection, Status> {
         let node = self.found("nodes", info, name).await?;
         self.refuse_simulated(&node)?;
-        let endpoint = agent::endpoint(&node)
+        let known = Node::new(name.name, &node);
+        let address = known.host.as_deref();
+        let address = address
             .ok_or_else(|| Status::internal(format!("node {} has no address", name.name)))?;
-        let (address, agents_port) = endpoint;
-        let port = destination::number(name.port)?.unwrap_or(agents_port);
-        let to = destination::of_node(&address, port, name).await?;
-        if port == agents_port {
+        let port = destination::number(name.port)?.unwrap_or(known.port);
+        let to = destination::of_node(address, port, name).await?;
+        if port == known.port {
             let agents = self.agents.as_ref().ok_or_else(|| {
                 Status::service_unavailable(
                     "this server has no certificate to reach node agents with",
@@ -127,7 +140,7 @@ impl Streaming {
                 .connect(name.name, &node, Some(to.address.ip()))
                 .await;
         }
-        dial(&to).await
+        dial(&to, self.dialer.node_port(&known, to.address)).await
     }
 }
 
@@ -158,7 +171,11 @@ fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, Status> {
     Ok(response)
 }
 
-async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
+/// Waits for `connecting`, which connects to the backend `to`, and starts TLS if the backend uses it, and HTTP.
+async fn dial(
+    to: &Destination,
+    connecting: impl Future<Output = std::io::Result<Connection>>,
+) -> Result<agent::Connection, Status> {
     let host = to.address.to_string();
     let refused = |error: String| {
         let message = Unreachable::Dial {
@@ -167,8 +184,7 @@ async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
         };
         Status::service_unavailable(message.to_string())
     };
-    let connect = TcpStream::connect(to.address);
-    let stream = tokio::time::timeout(agent::CONNECT_TIMEOUT, connect)
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .map_err(|_| refused("i/o timeout".to_owned()))?
         .map_err(|error| refused(error.to_string()))?;
@@ -178,7 +194,7 @@ async fn dial(to: &Destination) -> Result<agent::Connection, Status> {
     let name = ServerName::from(to.address.ip());
     let config = unverified_client_config().map_err(Status::internal)?;
     let handshake = TlsConnector::from(config).connect(name, stream);
-    let stream = tokio::time::timeout(agent::CONNECT_TIMEOUT, handshake)
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, handshake)
         .await
         .map_err(|_| refused("TLS handshake timeout".to_owned()))?
         .map_err(|error| refused(error.to_string()))?;

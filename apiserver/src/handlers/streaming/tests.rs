@@ -5,7 +5,7 @@ mod agent;
 use corten_api::status::Status;
 use corten_json::{Value, json};
 
-use crate::handlers::streaming::agent::endpoint;
+use crate::dial::Node;
 use crate::handlers::streaming::location::Location;
 
 fn pod(containers: &[&str]) -> Value {
@@ -135,6 +135,10 @@ fn invalid_stream_requests_are_rejected() {
 
 #[test]
 fn the_agent_address_comes_from_the_node_status() {
+    let endpoint = |object: &Value| {
+        let node = Node::new("n1", object);
+        Some((node.host?, node.port))
+    };
     let node = |addresses: Value, port: Value| json!({"status": {"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
     let both = json!([{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}]);
     assert_eq!(

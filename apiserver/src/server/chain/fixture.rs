@@ -9,6 +9,7 @@ use crate::access::audit;
 use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
 use crate::access::authz::live::ClusterAuthorizer;
+use crate::dial::{Dialer, TunnelUse};
 use crate::handlers::streaming::Streaming;
 use crate::handlers::zpages::ZPages;
 use crate::objects::fake::Fake;
@@ -33,6 +34,7 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
         streaming: Streaming {
             objects: Fake::with(&[]),
             authorizer,
+            dialer: Dialer::new(TunnelUse::Auto, None).expect("no files are read"),
             agents: None,
             simulated_nodes: false,
         },

@@ -2,6 +2,9 @@
 //!
 //! The cluster IP is not used, so the API server does not depend on a service proxy on its host.
 
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use corten_api::json::Get;
@@ -9,8 +12,10 @@ use corten_api::rules::keys::LABEL_SERVICE_NAME;
 use corten_api::rules::simulated_node;
 use corten_api::validation::addresses::meant_ip;
 use corten_json::Value;
+use futures::future::BoxFuture;
 
 use super::Caches;
+use crate::dial::{self, Connection, Dialer, Node, PodName, Purpose};
 use crate::outbound::{Address, Resolver, ServiceReference, Unresolved};
 
 impl Caches {
@@ -18,6 +23,21 @@ impl Caches {
     /// pod, which would lead to the host's real network.
     pub(crate) fn set_simulated_nodes(&self, has_them: bool) {
         self.simulated_nodes.store(has_them, Ordering::Relaxed);
+    }
+
+    /// Makes connections to the endpoints of Services go through `dialer`. Only the first call has an effect.
+    pub(crate) fn set_dialer(&self, dialer: Arc<Dialer>) {
+        self.dialer.get_or_init(|| dialer);
+    }
+
+    /// The node that runs the pod `name`, if that pod has the IP of `address`. The node is taken from the pod and not
+    /// from the EndpointSlice, which a user may have written.
+    fn node_of(&self, name: &PodName, address: SocketAddr) -> Option<Node> {
+        let pods = self.builtin("", "pods").snapshot();
+        let pod = pods.get(&name.namespace, &name.name)?.value();
+        let node_name = dial::node_of(&pod, address.ip())?;
+        let nodes = self.builtin("", "nodes").snapshot();
+        Some(Node::new(node_name, &nodes.get("", node_name)?.value()))
     }
 }
 
@@ -45,6 +65,32 @@ impl Resolver for Caches {
         }
         Ok(found)
     }
+
+    fn connect<'a>(
+        &'a self,
+        address: &'a Address,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(async move {
+            let (Some(dialer), Some(pod), Ok(ip)) =
+                (self.dialer.get(), &address.pod, address.host.parse())
+            else {
+                return dial::direct(&address.host, address.port).await;
+            };
+            let address = SocketAddr::new(ip, address.port);
+            let node = self.node_of(pod, address);
+            dialer.pod(node.as_ref(), pod, address, purpose).await
+        })
+    }
+}
+
+/// The pod that `endpoint` refers to, if it is in the Service's `namespace`.
+fn pod_of(endpoint: &Value, namespace: &str) -> Option<PodName> {
+    let reference = &endpoint["targetRef"];
+    (reference["kind"] == "Pod" && reference["namespace"] == namespace).then(|| PodName {
+        namespace: namespace.to_owned(),
+        name: reference.text("name").to_owned(),
+    })
 }
 
 fn addresses(
@@ -56,7 +102,7 @@ fn addresses(
     let port = reference.port;
     if spec["type"] == "ExternalName" {
         let host = spec.text("externalName").to_owned();
-        return Ok(vec![Address { host, port }]);
+        return Ok(vec![Address::new(host, port)]);
     }
     let is_wanted = |known: &&Value| known["port"] == port && known["protocol"] == "TCP";
     let Some(service_port) = items(&spec["ports"]).find(is_wanted) else {
@@ -78,6 +124,7 @@ fn addresses(
             let address = host.map(|ip| Address {
                 host: ip.to_string(),
                 port,
+                pod: pod_of(endpoint, &reference.namespace),
             });
             if endpoint["conditions"]["ready"] != false {
                 ready.extend(address);

@@ -15,10 +15,7 @@ struct Ports(Mutex<Vec<u16>>);
 
 impl Resolver for Ports {
     fn resolve(&self, _: &ServiceReference) -> Result<Vec<Address>, Unresolved> {
-        let address = |port: &u16| Address {
-            host: "127.0.0.1".to_owned(),
-            port: *port,
-        };
+        let address = |port: &u16| Address::new("127.0.0.1".to_owned(), *port);
         Ok(self.0.lock().iter().map(address).collect())
     }
 }

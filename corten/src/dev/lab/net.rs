@@ -166,6 +166,34 @@ fn port(host: &Host) -> String {
     format!("v{}", host.index)
 }
 
+/// Makes the lab's router treat the segment of `host` as a home router treats its network. Connections from the segment
+/// get the router's address, and no connection is let in.
+pub(super) fn masquerade(plan: &Plan, host: &Host) -> Result<()> {
+    if host.segment == 0 {
+        bail!(
+            "{} is in the segment of the first server; create the lab with --segments, and choose a host of another segment",
+            host.name
+        );
+    }
+    let bridge = format!("br{}", host.segment);
+    let table = format!(
+        "table inet nat-{bridge}
+delete table inet nat-{bridge}
+table inet nat-{bridge} {{
+  chain postrouting {{
+    type nat hook postrouting priority srcnat; policy accept;
+    iifname {bridge} oifname != {bridge} masquerade
+  }}
+  chain forward {{
+    type filter hook forward priority 0; policy accept;
+    iifname != {bridge} oifname {bridge} ct state != {{ established, related }} drop
+  }}
+}}
+"
+    );
+    inside(&underlay_namespace(plan), &["nft", "-f", "-"], &table).map(drop)
+}
+
 pub(super) fn cut(plan: &Plan, host: &Host) -> Result<()> {
     change(plan, host, "add")
 }

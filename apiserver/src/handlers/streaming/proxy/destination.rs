@@ -12,6 +12,7 @@ use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_json::Value;
 
+use crate::dial::PodName;
 use crate::objects::{Objects, Resource};
 
 /// The object name in a proxy URL, split into the parts of `[scheme:]name[:port]`. A missing part is empty.
@@ -46,6 +47,28 @@ impl<'a> Name<'a> {
 pub(super) struct Destination {
     pub(super) address: SocketAddr,
     pub(super) tls: bool,
+    /// The pod that has the address. `None` if the backend is a node.
+    pub(super) pod: Option<BoundPod>,
+}
+
+/// A pod, and the name of the node that it is bound to.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct BoundPod {
+    pub(super) name: PodName,
+    pub(super) node: String,
+}
+
+impl BoundPod {
+    fn of(pod: &Value) -> Self {
+        let metadata = pod.at("metadata");
+        Self {
+            name: PodName {
+                namespace: metadata.text("namespace").to_owned(),
+                name: metadata.text("name").to_owned(),
+            },
+            node: pod.at("spec").text("nodeName").to_owned(),
+        }
+    }
 }
 
 /// Whether `address` is global unicast as Go's `net.IP.IsGlobalUnicast` defines it, which includes private addresses.
@@ -79,6 +102,7 @@ pub(super) async fn of_node(host: &str, port: u16, name: &Name<'_>) -> Result<De
         all @ [first, ..] if all.iter().all(|address| is_global_unicast(address.ip())) => {
             Ok(Destination {
                 address: *first,
+                pod: None,
                 tls: name.is_tls(),
             })
         }
@@ -112,6 +136,7 @@ pub(super) fn of_pod(pod: &Value, name: &Name<'_>) -> Result<Destination, Status
     let address = allowed(&pod["status"]["podIP"]).ok_or_else(not_allowed)?;
     Ok(Destination {
         address: (address, port).into(),
+        pod: Some(BoundPod::of(pod)),
         tls: name.is_tls(),
     })
 }
@@ -145,8 +170,9 @@ pub(super) async fn of_service(
     found.rotate_left(first);
     let namespace = service.at("metadata").text("namespace");
     for (endpoint, port) in found {
-        if let Some(address) = pod_address(objects, namespace, endpoint).await? {
+        if let Some((address, pod)) = pod_address(objects, namespace, endpoint).await? {
             return Ok(Destination {
+                pod: Some(pod),
                 address: (address, port).into(),
                 tls: name.is_tls(),
             });
@@ -158,13 +184,13 @@ pub(super) async fn of_service(
     )))
 }
 
-/// The IP address of `endpoint`, if its `targetRef` names a pod in `namespace` that really has this address. Otherwise
-/// `None`.
+/// The IP address of `endpoint` and its pod, if its `targetRef` names a pod in `namespace` that really has this
+/// address. Otherwise `None`.
 async fn pod_address(
     objects: &dyn Objects,
     namespace: &str,
     endpoint: &Value,
-) -> Result<Option<IpAddr>, Status> {
+) -> Result<Option<(IpAddr, BoundPod)>, Status> {
     let reference = &endpoint["targetRef"];
     let Some(name) = reference["name"]
         .as_str()
@@ -179,7 +205,8 @@ async fn pod_address(
         .await?
         .unwrap_or_default();
     let mut own = pod.at("status").list("podIPs").iter();
-    Ok(allowed(&endpoint["ip"]).filter(|_| own.any(|own| own["ip"] == endpoint["ip"])))
+    let address = allowed(&endpoint["ip"]).filter(|_| own.any(|own| own["ip"] == endpoint["ip"]));
+    Ok(address.map(|address| (address, BoundPod::of(&pod))))
 }
 
 /// Maps a Service port number to its name, by which Endpoints identify ports.

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::User;
+use crate::dial::{Dialer, TunnelUse};
 use crate::handlers::streaming::{Agents, Streaming};
 use crate::http::request::{Body, empty};
 use crate::http::respond;
@@ -140,7 +141,7 @@ async fn start_agent(files: &TlsFiles, shutdown: &Shutdown) -> u16 {
     port
 }
 
-fn chain(agents: Agents, port: u16) -> Arc<FilterChain> {
+fn chain(dialer: Arc<Dialer>, port: u16) -> Arc<FilterChain> {
     let pod = json!({
         "metadata": {"namespace": "ns", "name": "p"},
         "spec": {"nodeName": "n1", "containers": [{"name": "main"}]},
@@ -167,7 +168,8 @@ fn chain(agents: Agents, port: u16) -> Arc<FilterChain> {
         streaming: Streaming {
             objects,
             authorizer: Arc::clone(&authorizer),
-            agents: Some(agents),
+            agents: Agents::new(&dialer),
+            dialer,
             simulated_nodes: false,
         },
         ..fixture::parts(authorizer, unused)
@@ -193,8 +195,8 @@ async fn get(sender: &mut SendRequest<Body>, request: http::request::Builder) ->
 async fn start(dir: &std::path::Path, holder: &str, shutdown: &Shutdown) -> SendRequest<Body> {
     let (agent_files, client_files) = files(dir, holder);
     let port = start_agent(&agent_files, shutdown).await;
-    let agents = Agents::new(&client_files).expect("agents");
-    let local = Local::new(&chain(agents, port), User::apiserver(), shutdown);
+    let dialer = Dialer::new(TunnelUse::Auto, Some(&client_files)).expect("a dialer");
+    let local = Local::new(&chain(dialer, port), User::apiserver(), shutdown);
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(local.connect()))
         .await
         .expect("connected");

@@ -1,0 +1,205 @@
+//! Tests of the two ends of a tunnel against each other, over a connection in memory.
+
+use std::time::Duration;
+
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use futures::FutureExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use crate::acceptor::{self, Ended, Message};
+use crate::protocol::STREAM_WINDOW;
+use crate::{OpenError, Opener, Purpose, Request, Stream, Target};
+
+/// Both ends of a tunnel, with a network between them.
+struct Tunnel {
+    opener: Opener,
+    requests: mpsc::Receiver<Request>,
+    /// Makes the network drop all data without closing the connection, as NAT does when it has forgotten it.
+    black_hole: Shutdown,
+    network: JoinHandle<()>,
+    retire: Shutdown,
+    server_end: JoinHandle<String>,
+    node_end: JoinHandle<Ended>,
+}
+
+async fn carry(mut near: DuplexStream, mut far: DuplexStream, black_hole: Shutdown) {
+    tokio::select! {
+        biased;
+        () = black_hole.wait() => std::future::pending().await,
+        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+    }
+}
+
+impl Tunnel {
+    async fn start() -> Self {
+        let (server, near) = tokio::io::duplex(64 << 10);
+        let (node, far) = tokio::io::duplex(64 << 10);
+        let black_hole = Shutdown::new();
+        let retire = Shutdown::new();
+        let (sender, requests) = mpsc::channel(4096);
+        let serving = acceptor::serve(Box::new(node), retire.clone(), move |message| {
+            if let Message::Connect(request) = message {
+                assert!(sender.try_send(request).is_ok());
+            }
+        });
+        let (opener, running) = Opener::start(Box::new(server)).await.unwrap();
+        let kind = TaskKind::Connection;
+        Self {
+            opener,
+            requests,
+            network: spawn("network", kind, carry(near, far, black_hole.clone())),
+            black_hole,
+            retire,
+            server_end: spawn("server", kind, running),
+            node_end: spawn("node", kind, serving),
+        }
+    }
+
+    /// Opens a stream, and returns the API server's end and the node's end of it.
+    async fn pair(&mut self, purpose: Purpose) -> (Stream, Stream) {
+        let accepting = async { self.requests.recv().await.unwrap().accept().unwrap() };
+        let (near, far) = tokio::join!(self.opener.open(&Target::Agent, purpose), accepting);
+        (near.unwrap(), far)
+    }
+}
+
+/// Sends `bytes` of data each way, one way after the other, and closes each direction after its data.
+async fn exchange((mut near, mut far): (Stream, Stream), bytes: usize) {
+    let sent: Vec<u8> = (0..=250).cycle().take(bytes).collect();
+    let ask = async {
+        near.write_all(&sent).await.unwrap();
+        near.shutdown().await.unwrap();
+        let mut answer = Vec::new();
+        near.read_to_end(&mut answer).await.unwrap();
+        answer
+    };
+    let echo = async move {
+        let mut question = Vec::new();
+        far.read_to_end(&mut question).await.unwrap();
+        far.write_all(&question).await.unwrap();
+    };
+    let (answer, ()) = tokio::join!(ask, echo);
+    assert!(answer == sent, "{} of {bytes} bytes", answer.len());
+}
+
+/// Writes chunks of `chunk_bytes` until the stream takes no more, and returns how many bytes it took.
+async fn fill(stream: &mut Stream, chunk_bytes: usize) -> usize {
+    let chunk = vec![7; chunk_bytes];
+    let mut total = 0;
+    while let Ok(written) = timeout(Duration::from_secs(1), stream.write(&chunk)).await {
+        total += written.unwrap();
+    }
+    total
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_nobody_reads_stall_only_themselves() {
+    let mut tunnel = Tunnel::start().await;
+    let mut stalled = Vec::new();
+    // The last stream fills its window with tiny frames, as a log of short lines does.
+    for chunk_bytes in [50_000; 20].into_iter().chain([6]) {
+        let (near, mut far) = tunnel.pair(Purpose::Agent).await;
+        assert_eq!(fill(&mut far, chunk_bytes).await, STREAM_WINDOW as usize);
+        stalled.push((near, far));
+    }
+    exchange(tunnel.pair(Purpose::Agent).await, 3_000_000).await;
+    for (mut near, far) in stalled {
+        drop(far);
+        let received = near.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_eq!(received, STREAM_WINDOW as usize);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_purpose_at_its_limit_leaves_the_others_alone_and_streams_do_not_leak() {
+    let mut tunnel = Tunnel::start().await;
+    let mut open = Vec::new();
+    for _ in 0..256 {
+        open.push(tunnel.pair(Purpose::Proxy).await);
+    }
+    let refused = tunnel.opener.open(&Target::Agent, Purpose::Proxy).await;
+    assert_eq!(refused.err(), Some(OpenError::Full));
+    exchange(tunnel.pair(Purpose::Webhook).await, 10).await;
+    drop(open);
+    for _ in 0..1500 {
+        // One stream is abandoned before the node answers, and one while the node sends.
+        let abandoned = tunnel.opener.open(&Target::Agent, Purpose::Agent);
+        assert!(abandoned.now_or_never().is_none());
+        sleep(Duration::from_millis(1)).await;
+        drop(tunnel.requests.try_recv());
+        let (near, mut far) = tunnel.pair(Purpose::Agent).await;
+        drop(near);
+        while far.write_all(b"more").await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(tunnel.opener.streams(), 0);
+    exchange(tunnel.pair(Purpose::Proxy).await, 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_tunnel_stays_and_a_silent_one_fails_its_streams() {
+    let mut tunnel = Tunnel::start().await;
+    let (mut near, mut far) = tunnel.pair(Purpose::Agent).await;
+    sleep(Duration::from_secs(3600)).await;
+    far.write_u8(1).await.unwrap();
+    assert_eq!(near.read_u8().await.unwrap(), 1);
+    tunnel.black_hole.trigger();
+    let silence = "nothing has arrived for 20 s";
+    for stream in [&mut near, &mut far] {
+        let error = stream.read(&mut [0]).await.unwrap_err().to_string();
+        assert_eq!(error, format!("the node's tunnel was cut: {silence}"));
+    }
+    assert_eq!(tunnel.server_end.await.unwrap(), silence);
+    assert_eq!(tunnel.node_end.await.unwrap().sessions, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_tunnel_or_a_reset_is_no_end_of_data() {
+    let mut tunnel = Tunnel::start().await;
+    let (mut near, far) = tunnel.pair(Purpose::Agent).await;
+    far.reset();
+    assert!(near.read(&mut [0]).await.is_err());
+    let (mut near, _far) = tunnel.pair(Purpose::Agent).await;
+    tunnel.network.abort();
+    assert_eq!(
+        near.read(&mut [0]).await.unwrap_err().to_string(),
+        "the node's tunnel was cut: its connection was closed"
+    );
+    assert!(near.write(b"lost").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retired_tunnel_finishes_its_streams_and_takes_no_new_ones() {
+    let mut tunnel = Tunnel::start().await;
+    let pair = tunnel.pair(Purpose::Webhook).await;
+    tunnel.retire.trigger();
+    sleep(Duration::from_secs(600)).await;
+    let late = tunnel.opener.open(&Target::Agent, Purpose::Agent).await;
+    assert!(matches!(late, Err(OpenError::Closed(_))));
+    exchange(pair, 1_000_000).await;
+    tunnel.node_end.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_gets_the_target_and_its_refusal_is_made_printable() {
+    let mut tunnel = Tunnel::start().await;
+    let target = Target::Pod {
+        namespace: "a".to_owned(),
+        name: "b&target=agent".to_owned(),
+        address: "[fd00::1]:443".parse().unwrap(),
+    };
+    let refusing = async {
+        let request = tunnel.requests.recv().await.unwrap();
+        assert_eq!(request.target, target);
+        request.refuse("100% n\u{f6}\u{1b}[2J");
+    };
+    let (opened, ()) = tokio::join!(tunnel.opener.open(&target, Purpose::Proxy), refusing);
+    let expected = OpenError::Refused("100% n\u{f6}[2J".to_owned());
+    assert_eq!(opened.err(), Some(expected));
+}

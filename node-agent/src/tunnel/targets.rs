@@ -1,0 +1,114 @@
+//! Decides which connections an API server may have through a tunnel. Does no I/O.
+//!
+//! Invariant: each address comes from the agent's own record of a running pod, and never from the request alone.
+
+use std::net::SocketAddr;
+
+use corten_tunnel::Target;
+
+use crate::server::access::PodAccess;
+use crate::traits::PodView;
+
+/// The address to connect to for `target`, or why the target is refused.
+pub(super) fn resolve(target: &Target, pods: &dyn PodAccess) -> Result<SocketAddr, String> {
+    match target {
+        Target::Pod {
+            namespace,
+            name,
+            address,
+        } => of_pod(pods.find(namespace, name).as_ref(), *address)
+            .map_err(|problem| format!("the pod {namespace}/{name} {problem}")),
+        Target::HostPort(port) => {
+            let found = pods.pods().iter().find_map(|pod| of_host_port(pod, *port));
+            found.ok_or_else(|| format!("no running pod declares the node's TCP port {port}"))
+        }
+        Target::Agent => Err("the agent's own server has no address to dial".to_owned()),
+    }
+}
+
+/// Checks that `address` belongs to `pod`. Any port is allowed, as on a direct connection. That includes the ports of
+/// the host if the pod is in the host's network, because such a pod need not declare the ports that it listens on.
+fn of_pod(pod: Option<&PodView>, address: SocketAddr) -> Result<SocketAddr, &'static str> {
+    let pod = pod.ok_or("is not on this node")?;
+    if !is_running(pod) {
+        return Err("does not run");
+    }
+    if !pod.pod_ips.contains(&address.ip()) {
+        return Err("has another address");
+    }
+    Ok(address)
+}
+
+/// The pod's own address for the node's TCP port `port`, if the pod declares that port as a `hostPort`. The API server
+/// sets that field for all declared ports of a pod in the host's network.
+fn of_host_port(pod: &PodView, port: u16) -> Option<SocketAddr> {
+    let spec = pod.pod.spec.as_ref().filter(|_| is_running(pod))?;
+    let containers = spec.containers.iter();
+    let containers = containers.chain(spec.init_containers.iter().flatten());
+    let mut ports = containers.flat_map(|container| container.ports.iter().flatten());
+    let declared = ports.find(|declared| {
+        let protocol = declared.protocol.as_deref().unwrap_or("TCP");
+        declared.host_port == Some(port.into()) && protocol == "TCP"
+    })?;
+    let container_port = u16::try_from(declared.container_port).ok()?;
+    Some(SocketAddr::new(*pod.pod_ips.first()?, container_port))
+}
+
+/// Whether the pod's addresses are its own at this moment. A pod that has ended keeps them in its status, although
+/// another pod may have got them since.
+fn is_running(pod: &PodView) -> bool {
+    let has_container = pod.containers.iter().any(|container| container.running);
+    pod.netns.is_some() || (pod.host_network && has_container)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::traits::PodRef;
+
+    fn running() -> PodView {
+        let ports = json!([
+            {"containerPort": 80, "hostPort": 8080},
+            {"containerPort": 53, "hostPort": 53, "protocol": "UDP"},
+            {"containerPort": 22},
+        ]);
+        let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "c", "ports": ports}]}});
+        let pod = serde_json::from_value(pod).unwrap();
+        PodView {
+            pod_ref: PodRef::of(&pod),
+            pod: Arc::new(pod),
+            host_network: false,
+            netns: Some("/run/netns/p".into()),
+            pod_ips: vec!["10.0.0.5".parse().unwrap()],
+            containers: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn only_the_addresses_of_running_pods_are_dialed() {
+        let ended = PodView {
+            netns: None,
+            ..running()
+        };
+        for (pod, address, refusal) in [
+            (Some(running()), "10.0.0.5:443", None),
+            (Some(running()), "10.0.0.6:443", Some("has another address")),
+            (Some(running()), "127.0.0.1:22", Some("has another address")),
+            (Some(ended), "10.0.0.5:443", Some("does not run")),
+            (None, "10.0.0.5:443", Some("is not on this node")),
+        ] {
+            let outcome = of_pod(pod.as_ref(), address.parse().unwrap());
+            assert_eq!(outcome.err(), refusal, "{address}");
+        }
+    }
+
+    #[test]
+    fn a_port_of_the_node_leads_only_to_the_pod_that_declares_it() {
+        let found = [8080, 80, 53, 22].map(|port| of_host_port(&running(), port));
+        assert_eq!(found, ["10.0.0.5:80".parse().ok(), None, None, None]);
+    }
+}
