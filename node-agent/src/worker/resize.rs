@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::resize::same_size;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use nix::errno::Errno;
 
@@ -66,21 +67,38 @@ fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
             .err()
             .map(|error| error.to_string());
     }
-    if let Some(error) = &error {
-        tracing::warn!(pod = %shared.pod_ref, error, "the pod is not resized yet");
-    }
     let mut present_now = BTreeMap::new();
     for (sizing, change) in sizings.into_iter().zip(&containers) {
         let shown = cgroups.limits(&change.path);
         let has = present(&sizing, &shown, |limits| cgroups.as_read(limits));
+        // An attempt that misses its goal must report an error, because the next one would otherwise start at once.
+        if error.is_none() && !same_size(&has, &sizing.to) {
+            error = Some(explain_unchanged(cgroups, &sizing.container));
+        }
         remember(shared, &sizing, &has);
         present_now.insert((sizing.container, sizing.attempt), has);
+    }
+    if let Some(error) = &error {
+        tracing::warn!(pod = %shared.pod_ref, error, "the pod is not resized yet");
     }
     Event::Resized(Box::new(Resized {
         present: present_now,
         group: wanted,
         error,
     }))
+}
+
+/// Says why the cgroup of `container` does not show its new size, although no write to it has failed.
+fn explain_unchanged(cgroups: &Cgroups, container: &str) -> String {
+    let mut missing = vec!["cpu", "memory"];
+    missing.retain(|controller| !cgroups.enforces(controller));
+    if missing.is_empty() {
+        return format!("the cgroup of container {container} does not show its new limits");
+    }
+    let missing = missing.join(" and ");
+    format!(
+        "this rootless node has no cgroup controller for {missing}, and so no such limits to change"
+    )
 }
 
 fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), SetupError> {
