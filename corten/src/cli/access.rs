@@ -115,8 +115,7 @@ impl Place {
             "no cluster is running; start one with `corten up --rootless --detach`"
         })?;
         if !output.is_json() {
-            let log = paths.log_file();
-            println!("running (pid {pid}), log in {}\n", log.display());
+            println!("running (pid {pid}), {}\n", describe_log(pid, &paths));
             print_published_ports(&paths, output)?;
         }
         Box::pin(status::of_one_machine(&self.admin()?, output)).await
@@ -151,6 +150,18 @@ impl Place {
             "To give rights: kubectl create clusterrolebinding {user} --clusterrole=view --user={user}"
         );
         Ok(())
+    }
+}
+
+/// Says where the `corten up` with this PID writes its log. Only one that was started with `--detach` uses the log file
+/// in `paths`.
+fn describe_log(pid: i32, paths: &Paths) -> String {
+    let output = std::fs::read_link(format!("/proc/{pid}/fd/2"));
+    let output = output.unwrap_or_else(|_| paths.log_file());
+    if output.is_file() {
+        format!("log in {}", output.display())
+    } else {
+        "log in the output of `corten up`".to_owned()
     }
 }
 
