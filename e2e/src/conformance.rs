@@ -1,4 +1,5 @@
-//! Runs upstream's conformance suite with its own runner, against a lab and a registry of the suite's images.
+//! Runs upstream's conformance suite with its own runner, against a lab or a rootless cluster, and a registry of the
+//! suite's images.
 //!
 //! Invariant: every recorded result comes from the runner; a test that did not run is never recorded as passed.
 
@@ -19,10 +20,14 @@ mod notes;
 mod pages;
 mod record;
 mod report;
+mod rootless;
+mod rootless_record;
 
 use notes::{EXCLUDED, Notes};
 use record::Record;
 use report::Outcome;
+use rootless::RootlessCluster;
+use rootless_record::{Conditions, RootlessRecord};
 
 /// The label in the names of those upstream tests that expect a cluster with the snapshot controller.
 const SNAPSHOT_LABEL: &str = "[Feature:VolumeSnapshotDataSource]";
@@ -77,6 +82,10 @@ pub struct Options {
     /// Number of tests to run in parallel.
     #[arg(long, default_value_t = 4)]
     procs: u8,
+    /// Test a cluster of `corten up --rootless` instead of a lab. Only conformance tests are recorded, on a page of
+    /// their own.
+    #[arg(long, conflicts_with_all = ["members", "nodes", "ip_family", "zones"])]
+    rootless: bool,
     /// The number of store members in the lab, each with an API server.
     #[arg(long, default_value_t = 1)]
     members: u8,
@@ -105,6 +114,24 @@ pub struct Options {
     /// Do not record the results.
     #[arg(long)]
     look: bool,
+}
+
+impl Options {
+    /// The name of this run's directories.
+    fn run_name(&self) -> String {
+        let suffix = if self.rootless { "-rootless" } else { "" };
+        format!("{}{suffix}", self.lab)
+    }
+}
+
+/// The cluster under test, as the suite's runner needs to know it.
+struct Target<'a> {
+    /// Builds a command that runs a program in a network from which the cluster's API can be reached.
+    beside: Box<dyn Fn(&str) -> Command + 'a>,
+    kubeconfig: PathBuf,
+    /// The runner's home directory, in which kubectl keeps its cache.
+    home: &'a Path,
+    nodes: u8,
 }
 
 /// One of the two groups in which the tests of upstream's suite are run.
@@ -144,8 +171,13 @@ struct Tests {
 pub fn run(options: &Options) -> Result<()> {
     let project = &options.project;
     if options.render {
+        RootlessRecord::read(project)?.write_page(project)?;
         return pages::write(project, &Record::read(project)?);
     }
+    ensure!(
+        !options.rootless || options.content == Content::Protobuf || options.look,
+        "the record of a rootless cluster has only runs with protobuf: add LOOK=1"
+    );
     let commit = record::commit(project)?;
     let tests = select(options)?;
     ensure!(
@@ -157,6 +189,27 @@ pub fn run(options: &Options) -> Result<()> {
         tests.selected.keys().for_each(|name| step(name));
         return Ok(());
     }
+    if options.rootless {
+        run_rootless(options, &commit, &tests)
+    } else {
+        run_in_lab(options, &commit, &tests)
+    }
+}
+
+fn run_rootless(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
+    let log = tempdir(options, "cluster")?.join("log");
+    let cluster = RootlessCluster::start(&options.run_name(), &options.programs, &log)?;
+    let conditions = Conditions {
+        commit,
+        has_limits: cluster.has_limits,
+    };
+    run_parts(options, &cluster.target(), tests, |outcomes| {
+        RootlessRecord::save(&options.project, &tests.all, outcomes, conditions)
+    })?;
+    cluster.stop()
+}
+
+fn run_in_lab(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
     let shape = Shape {
         members: options.members,
         nodes: options.nodes,
@@ -164,7 +217,11 @@ pub fn run(options: &Options) -> Result<()> {
     };
     let cluster = Cluster::prepare_stack(&options.lab, shape, options.ip_family)?;
     let _namespaces = hosts::MountNamespaces::create(cluster.lab())?;
-    images::push(&cluster, &options.programs)?;
+    let mirror = cluster.registry().url();
+    cluster.lab().add_registry(images::UPSTREAM, &mirror)?;
+    images::push(&options.programs, cluster.dir(), |recipe, tag| {
+        cluster.push(recipe, tag)
+    })?;
     let is_selected = |label| tests.selected.keys().any(|name| name.contains(label));
     if is_selected(POD_GC_LABEL) {
         let lab = cluster.lab();
@@ -178,16 +235,35 @@ pub fn run(options: &Options) -> Result<()> {
     if is_selected(SNAPSHOT_LABEL) {
         crate::snapshots::install_controller(&cluster, &options.programs)?;
     }
+    let target = Target {
+        beside: Box::new(|program| cluster.lab().beside(program)),
+        kubeconfig: cluster.lab().kubeconfig(),
+        home: cluster.dir(),
+        nodes: options.nodes,
+    };
+    run_parts(options, &target, tests, |outcomes| {
+        save(options, commit, tests, outcomes)
+    })
+}
+
+/// Runs the parallel tests and then the serial ones. Unless the options forbid it, `save` gets the outcomes of each
+/// part when that part ends.
+fn run_parts(
+    options: &Options,
+    target: &Target<'_>,
+    tests: &Tests,
+    save: impl Fn(&[Outcome]) -> Result<()>,
+) -> Result<()> {
     for part in [Part::Parallel, Part::Serial] {
         let names = tests.selected.values().map(String::as_str);
         let names: Vec<_> = names.filter(|name| part.contains(name)).collect();
         if names.is_empty() {
             continue;
         }
-        let outcomes = run_part(options, &cluster, part, &names)?;
+        let outcomes = run_part(options, target, part, &names)?;
         summarize(&outcomes);
         if !options.look {
-            save(options, &commit, &tests, &outcomes)?;
+            save(&outcomes)?;
         }
         if outcomes.iter().any(|it| it.state == "interrupted") {
             break;
@@ -230,9 +306,14 @@ fn save(options: &Options, commit: &str, tests: &Tests, outcomes: &[Outcome]) ->
 fn select(options: &Options) -> Result<Tests> {
     let excluded = Notes::read(&options.project, EXCLUDED)?;
     let record = Record::read(&options.project)?;
+    let rootless_record = RootlessRecord::read(&options.project)?;
     let mut tests = dry_run(options)?;
     tests.selected.retain(|name, _| {
-        let is_done = matches!(record.result(name, options.content), "passed" | "skipped");
+        let is_done = if options.rootless {
+            rootless_record.is_done(name)
+        } else {
+            matches!(record.result(name, options.content), "passed" | "skipped")
+        };
         record::exclusion(name, &excluded).is_none() && !(options.resume && is_done)
     });
     Ok(tests)
@@ -312,18 +393,19 @@ fn focus_flags(exact_names: &[&str]) -> Vec<String> {
 }
 
 fn tempdir(options: &Options, name: &str) -> Result<PathBuf> {
-    let dir = std::env::temp_dir().join(format!("corten-conformance-{}-{name}", options.lab));
+    let run = options.run_name();
+    let dir = std::env::temp_dir().join(format!("corten-conformance-{run}-{name}"));
     std::fs::create_dir_all(&dir)?;
     Ok(dir)
 }
 
 fn run_part(
     options: &Options,
-    cluster: &Cluster,
+    target: &Target<'_>,
     part: Part,
     exact_names: &[&str],
 ) -> Result<Vec<Outcome>> {
-    // This directory outlives the lab, because Ginkgo's log has more detail than the table of results.
+    // This directory outlives the cluster, because Ginkgo's log has more detail than the table of results.
     let dir = tempdir(options, part.name())?;
     let report = dir.join("report.json");
     if report.exists() {
@@ -340,7 +422,7 @@ fn run_part(
         part.name(),
         dir.join("log").display()
     ));
-    let mut command = cluster.lab().beside("env");
+    let mut command = (target.beside)("env");
     command
         .arg(search_path(&options.programs))
         .arg(options.programs.join("ginkgo"))
@@ -357,8 +439,8 @@ fn run_part(
         .args(focus_flags(exact_names))
         .arg(options.programs.join("e2e.test"))
         .arg("--")
-        .args(suite_args(options, cluster))
-        .env("HOME", cluster.dir())
+        .args(suite_args(options, target))
+        .env("HOME", target.home)
         .current_dir(&dir)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
@@ -369,11 +451,11 @@ fn run_part(
     Ok(outcomes.into_iter().filter(Outcome::ran).collect())
 }
 
-fn suite_args(options: &Options, cluster: &Cluster) -> Vec<String> {
+fn suite_args(options: &Options, target: &Target<'_>) -> Vec<String> {
     vec![
-        format!("--kubeconfig={}", cluster.lab().kubeconfig().display()),
+        format!("--kubeconfig={}", target.kubeconfig.display()),
         "--provider=local".to_owned(),
-        format!("--num-nodes={}", options.nodes),
+        format!("--num-nodes={}", target.nodes),
         driver_flag(options),
         format!("--kube-api-content-type={}", options.content.media_type()),
         format!(

@@ -4,6 +4,7 @@
 //! Invariant: the real host's files stay as they are, and every process of the host ends with it.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -47,11 +48,34 @@ const INIT: &str = r#"
     read -r _
 "#;
 
-/// The namespaces and the directory of one host. Both are removed on drop.
+/// The script with which root delegates the cgroup `$cgroup` to the user, as systemd does for a service with
+/// `Delegate=yes`. It prints the cgroup's controllers.
+///
+/// On a machine with the hybrid layout, the host gets to see only the hierarchy of cgroup v2. That has none of the
+/// controllers that the machine uses with v1.
+const DELEGATE: &str = r#"
+    if [ "$hierarchy" != /sys/fs/cgroup ]; then
+        mkdir unified
+        mount --bind "$hierarchy" unified
+        umount --recursive /sys/fs/cgroup
+        mount --move unified /sys/fs/cgroup
+    fi
+    cd /sys/fs/cgroup
+    for controller in cpu memory pids; do
+        if grep -qw $controller cgroup.controllers; then echo +$controller > cgroup.subtree_control; fi
+    done
+    mkdir "$cgroup"
+    chown "$user:" "$cgroup"/{,cgroup.procs,cgroup.threads,cgroup.subtree_control}
+    cat "$cgroup/cgroup.controllers"
+"#;
+
+/// The namespaces, the directory and the cgroup of one host. All are removed on drop.
 pub struct UserHost {
     dir: PathBuf,
     /// The `unshare` process, whose child is the host's PID 1.
     holder: Child,
+    /// The cgroup that is delegated to the user, by its path on the real host.
+    cgroup: Option<PathBuf>,
 }
 
 impl UserHost {
@@ -74,7 +98,11 @@ impl UserHost {
             .spawn()
             .context("cannot run unshare")?;
         let printed = holder.stdout.take().context("unshare has no pipe")?;
-        let host = Self { dir, holder };
+        let host = Self {
+            dir,
+            holder,
+            cgroup: None,
+        };
         let mut line = String::new();
         BufReader::new(printed).read_line(&mut line)?;
         ensure!(line == "ready\n", "the user's host was not set up");
@@ -115,16 +143,85 @@ impl UserHost {
     /// Runs a script as the user, in the home directory, and returns its output and its errors together. `corten` and
     /// `kubectl` are in its `PATH`, and the directories of the administrator's programs are not.
     pub fn run(&self, script: &str) -> Result<String> {
+        let mut command = self.beside("env");
+        output(command.args(self.as_user(script)).stdin(Stdio::null()))
+    }
+
+    /// The program and the arguments with which root runs a script as the user.
+    fn as_user(&self, script: &str) -> Vec<String> {
         let dir = self.dir.display();
-        let mut command = self.beside("setpriv");
-        command
-            .args([format!("--reuid={UID}"), format!("--regid={UID}")])
-            .args(["--clear-groups", "env", "--ignore-environment"])
-            .arg(format!("HOME={dir}/home"))
-            .arg(format!("PATH={dir}/bin:{dir}:/usr/bin:/bin"))
-            .args(["bash", "-e", "-o", "pipefail", "-c"])
-            .arg(format!("cd; exec 2>&1; {script}"));
-        output(command.stdin(Stdio::null()))
+        let mut words = vec![
+            "setpriv".to_owned(),
+            format!("--reuid={UID}"),
+            format!("--regid={UID}"),
+        ];
+        words.extend(["--clear-groups", "env", "--ignore-environment"].map(str::to_owned));
+        words.push(format!("HOME={dir}/home"));
+        words.push(format!("PATH={dir}/bin:{dir}:/usr/bin:/bin"));
+        words.extend(["bash", "-e", "-o", "pipefail", "-c"].map(str::to_owned));
+        words.push(format!("cd; exec 2>&1; {script}"));
+        words
+    }
+
+    /// Gives the user a cgroup for [`Self::start_service`], and returns the names of its controllers.
+    pub fn delegate_cgroup(&mut self) -> Result<Vec<String>> {
+        let mounts = output(Command::new("findmnt").args(["-nt", "cgroup2", "-o", "TARGET"]));
+        let mounts = mounts.context("this machine has not mounted cgroup v2")?;
+        let hierarchy = mounts.lines().next().unwrap_or_default();
+        let name = self.cgroup_name();
+        let cgroup = self.cgroup.insert(Path::new(hierarchy).join(&name));
+        // A run that was killed has left its cgroup.
+        remove_cgroup(cgroup)?;
+        let variables = format!("hierarchy={hierarchy} cgroup={name} user={USER}");
+        let controllers = self.as_root(&format!("{variables}; {DELEGATE}"))?;
+        Ok(controllers.split_whitespace().map(str::to_owned).collect())
+    }
+
+    fn cgroup_name(&self) -> String {
+        let name = self.dir.file_name().unwrap_or_default();
+        format!("corten-e2e-{}", name.display())
+    }
+
+    /// Starts a command of the user as the only process in the delegated cgroup. Its output goes to `log`.
+    pub fn start_service(&self, command: &str, log: File) -> Result<Child> {
+        let name = self.cgroup_name();
+        let enter = format!(r#"echo 0 > /sys/fs/cgroup/{name}/cgroup.procs; exec "$@""#);
+        self.beside("bash")
+            .args(["-ec", &enter, "service"])
+            .args(self.as_user(&format!("exec {command}")))
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .context("cannot run nsenter")
+    }
+
+    /// Fails if the user or a subordinate ID has a process, or if the delegated cgroup has a child. A mount of a
+    /// rootless node exists only in the namespace of such a process.
+    pub fn ensure_no_process_or_cgroup(&self) -> Result<()> {
+        let processes = self.as_root(
+            "ps -eo uid,stat,args | awk 'NR > 1 && $1 != 0 && $2 !~ /Z/ && $3 != \"dnsmasq\"'",
+        )?;
+        ensure!(processes.is_empty(), "processes are left: {processes}");
+        if let Some(cgroup) = &self.cgroup {
+            let mut find = Command::new("find");
+            let children = output(find.arg(cgroup).args(["-mindepth", "1", "-type", "d"]))?;
+            ensure!(children.is_empty(), "cgroups are left: {children}");
+        }
+        Ok(())
+    }
+
+    /// Fails if the host has a mount that is not in `before`, an earlier content of its `/proc/mounts`.
+    ///
+    /// Mounts may vanish: the host has copies of those of other tests, which end when these remove their mount points.
+    pub fn ensure_no_new_mount(&self, before: &str) -> Result<()> {
+        for mount in self.as_root("cat /proc/mounts")?.lines() {
+            ensure!(
+                before.lines().any(|old| old == mount),
+                "a mount is left: {mount}"
+            );
+        }
+        Ok(())
     }
 
     /// Starts an image registry that listens at `port` on all of the host's addresses.
@@ -149,5 +246,17 @@ impl Drop for UserHost {
         // `wait` first closes the standard input of PID 1, which ends it and with it every process and mount.
         let _ = self.holder.wait();
         let _ = std::fs::remove_dir_all(&self.dir);
+        if let Some(cgroup) = &self.cgroup {
+            let _ = remove_cgroup(cgroup);
+        }
     }
+}
+
+/// Removes a cgroup without processes and its descendants, if it exists.
+fn remove_cgroup(cgroup: &Path) -> Result<()> {
+    if cgroup.exists() {
+        let mut find = Command::new("find");
+        output(find.arg(cgroup).args(["-type", "d", "-delete"]))?;
+    }
+    Ok(())
 }

@@ -1,10 +1,11 @@
-//! `corten up --rootless` for an ordinary user without a delegated cgroup. `vm/rootless.rs` has a user with one.
+//! `corten up --rootless` for an ordinary user without systemd. `vm/rootless.rs` has a user with it, and with limits.
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::step;
 use corten_e2e::image::{tools, web};
 use corten_e2e::user_host::{ADDRESS, USER, UserHost};
 use corten_e2e::wait::{eventually, has};
+use serde_json::json;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Starts the cluster. The API's port is not the default, so that every command has to find it.
@@ -32,17 +33,10 @@ fn an_ordinary_user_runs_pods_and_leaves_nothing() -> Result<()> {
     let foreign = host.as_root(&format!("find home ! -user {USER} -print -quit"))?;
     ensure!(!foreign.is_empty());
     has(&host.run("corten down --delete")?, &["stopped", "deleted"])?;
-    nothing_is_left(&host)?;
+    host.ensure_no_process_or_cgroup()?;
     let left = host.run("find .local .config ! -type d")?;
     ensure!(left.lines().all(|it| it.ends_with("hosts.toml")), "{left}");
-    // Mounts may vanish: the host has copies of those of other tests, which end when these remove their mount points.
-    for mount in host.as_root("cat /proc/mounts")?.lines() {
-        ensure!(
-            mounts.lines().any(|old| old == mount),
-            "a mount is left: {mount}"
-        );
-    }
-    Ok(())
+    host.ensure_no_new_mount(&mounts)
 }
 
 #[test]
@@ -156,7 +150,7 @@ fn commands_use_only_the_directories_that_the_cluster_was_made_with() -> Result<
 
     has(&host.run("corten status --data-dir big")?, &["running"])?;
     has(&host.run("corten down --delete")?, &["stopped", "deleted"])?;
-    nothing_is_left(&host)?;
+    host.ensure_no_process_or_cgroup()?;
     host.run("[ -d other/store ] && [ ! -e big ]").map(drop)
 }
 
@@ -175,6 +169,57 @@ fn a_host_port_is_published_no_wider_than_its_host_ip() -> Result<()> {
     let others = host.run("ss -Hltn 'sport 7001 or sport 7002' | awk '{print $4}'")?;
     ensure!(others.trim() == "127.0.0.1:7001", "{others}");
     Ok(())
+}
+
+#[test]
+fn a_cluster_in_a_delegated_cgroup_explains_itself_and_leaves_no_cgroup() -> Result<()> {
+    let mut host = UserHost::make("rootless-service")?;
+    let controllers = host.delegate_cgroup()?;
+    let log = std::fs::File::create(host.dir().join("journal"))?;
+    let mut up = host.start_service("corten up --rootless", log)?;
+    step("corten status names the log that a cluster in the foreground really has");
+    shows(
+        &host,
+        "corten status",
+        &["Ready", "rootless-service/journal"],
+    )?;
+
+    step("a pod runs in the delegated cgroup");
+    host.as_root(&format!("{ROOT}/examples/demo/image.sh demo.tar"))?;
+    host.run("corten image import ../demo.tar")?;
+    let sized = |cpu: &str| {
+        let resources = json!({"requests": {"cpu": "100m"}, "limits": {"cpu": cpu}});
+        json!({"spec": {"containers": [{"name": "c", "image": "corten/demo:1", "resources": resources}]}})
+    };
+    let create = format!(
+        "corten kubectl run p --image none --overrides '{}'",
+        sized("100m")
+    );
+    shows(&host, &create, &["created"])?;
+    shows(&host, "corten kubectl get pod p", &["Running"])?;
+    shows(
+        &host,
+        "cat /proc/$(pgrep -o httpd)/cgroup",
+        &["rootless-service/kubepods/"],
+    )?;
+
+    // Without the controller, the node agent once repeated the resize without a pause, and reported nothing.
+    step("a resize completes, or says which controller is missing");
+    host.run(&format!(
+        "corten kubectl patch pod p --subresource resize -p '{}'",
+        sized("200m")
+    ))?;
+    let has_cpu = controllers.iter().any(|name| name == "cpu");
+    let event = if has_cpu {
+        "ResizeCompleted"
+    } else {
+        "no cgroup controller for cpu"
+    };
+    shows(&host, "corten kubectl events --for pod/p", &[event])?;
+
+    host.run("corten down")?;
+    ensure!(up.wait()?.success());
+    host.ensure_no_process_or_cgroup()
 }
 
 /// Repeats a script of the user until it prints all of `parts`.
@@ -372,21 +417,11 @@ fn restarts(host: &UserHost) -> Result<()> {
             "nothing is left after {what}, and the objects and volumes survive"
         ));
         host.run(&format!("{script}; corten down"))?;
-        nothing_is_left(host)?;
+        host.ensure_no_process_or_cgroup()?;
         host.run(UP)?;
         log.push_str("start\n");
         shows(host, &format!("{CURL} 127.0.0.1:8088/log"), &[&log])?;
         shows(host, &format!("{CURL} 127.0.0.1:30080"), &["hello"])?;
     }
-    Ok(())
-}
-
-/// Fails if the user or a subordinate ID has a process. A mount of the cluster exists only in such a process's
-/// namespace.
-fn nothing_is_left(host: &UserHost) -> Result<()> {
-    let processes = host.as_root(
-        "ps -eo uid,stat,args | awk 'NR > 1 && $1 != 0 && $2 !~ /Z/ && $3 != \"dnsmasq\"'",
-    )?;
-    ensure!(processes.is_empty(), "{processes}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `make conformance`: runs upstream's conformance suite against a lab and records the results.
+//! `make conformance`: runs upstream's conformance suite against a lab or a rootless cluster, and records the results.
 
 use anyhow::Result;
 use clap::Parser;

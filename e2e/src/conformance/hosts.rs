@@ -30,9 +30,9 @@ const HOLDER: &str = r#"
 
 /// A script that replaces `nsenter` in the test image. Upstream's tests enter the mount namespace of PID 1 to reach
 /// their node. In a lab that would be the whole machine's namespace, so the script enters the lab host's namespace
-/// instead.
+/// instead. A rootless node has no file `host-pid`, and a PID 1 of its own.
 pub(super) const NSENTER: &str = r#"#!/bin/sh
-[ "$1" = --mount=/rootfs/proc/1/ns/mnt ] || exec /usr/bin/nsenter "$@"
+[ "$1" = --mount=/rootfs/proc/1/ns/mnt ] && [ -e /rootfs/var/lib/kubelet/host-pid ] || exec /usr/bin/nsenter "$@"
 shift
 export PATH="/var/lib/kubelet:$PATH"
 exec /usr/bin/nsenter "--mount=/rootfs/proc/$(cat /rootfs/var/lib/kubelet/host-pid)/ns/mnt" "$@"

@@ -10,30 +10,27 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 
-use crate::cluster::Cluster;
 use crate::image::Recipe;
 
 /// The image that most tests use.
 const AGNHOST: &str = "e2e-test-images/agnhost:2.66.1";
 
 /// The registry from which upstream's suite pulls its images.
-const UPSTREAM: &str = "registry.k8s.io";
+pub(super) const UPSTREAM: &str = "registry.k8s.io";
 
-/// Pushes all images of upstream's suite to the lab's registry, and makes every node use that registry as a mirror.
-pub(super) fn push(cluster: &Cluster, programs: &Path) -> Result<()> {
-    cluster
-        .lab()
-        .add_registry(UPSTREAM, &cluster.registry().url())?;
+/// Gives the recipe and the tag of each image of upstream's suite to `push_one`, which pushes it to a mirror of
+/// [`UPSTREAM`]. `dir` is a directory for intermediate files.
+pub(super) fn push(
+    programs: &Path,
+    dir: &Path,
+    push_one: impl Fn(&Recipe, &str) -> Result<()>,
+) -> Result<()> {
     let mut recipes = recipes(programs);
     let mut newest_agnhost = agnhost(programs);
-    newest_agnhost
-        .binaries
-        .extend(private_image(cluster.dir())?);
+    newest_agnhost.binaries.extend(private_image(dir)?);
     recipes.push((AGNHOST.to_owned(), newest_agnhost));
     for (tag, recipe) in recipes {
-        cluster
-            .push(&recipe, &tag)
-            .with_context(|| format!("image {tag}"))?;
+        push_one(&recipe, &tag).with_context(|| format!("image {tag}"))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The two hand-written lists of `e2e/conformance`: which tests a lab does not run, and why a test fails.
+//! The hand-written lists of `e2e/conformance`: which tests a lab does not run, and why a test fails.
 //!
 //! Each line of a list has a substring of test names, a tab, and a reason. The first line that matches a test's name
 //! applies.
@@ -11,6 +11,8 @@ use anyhow::{Context, Result};
 pub(super) const EXCLUDED: &str = "e2e/conformance/excluded.tsv";
 /// The file that says, for failing upstream tests, what Corten or the lab lacks for them to pass.
 pub(super) const MISSING: &str = "e2e/conformance/missing.tsv";
+/// The file that says why conformance tests fail on a rootless cluster.
+pub(super) const ROOTLESS_MISSING: &str = "e2e/conformance/rootless-missing.tsv";
 
 /// A list of reasons why upstream tests are excluded or fail, as pairs of a substring of test names and a reason.
 #[derive(Debug, Default)]

@@ -135,7 +135,7 @@ fn by_sig<'a>(rows: &Rows<'a>) -> BTreeMap<&'a str, Rows<'a>> {
 }
 
 /// The SIG that a test belongs to, from its name. For example, `[sig-apps] Job ...` belongs to `sig-apps`.
-fn sig(name: &str) -> &str {
+pub(super) fn sig(name: &str) -> &str {
     if name.starts_with("External Storage") {
         return "sig-storage";
     }
@@ -144,7 +144,7 @@ fn sig(name: &str) -> &str {
 }
 
 /// A test's name without its SIG, for a table's cell.
-fn short_name(name: &str) -> String {
+pub(super) fn short_name(name: &str) -> String {
     let short = name.split_once("] ").map_or(name, |(_, rest)| rest);
     short.replace('|', "\\|")
 }

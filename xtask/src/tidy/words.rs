@@ -29,9 +29,10 @@ const RETIRED: &[(&[&str], &str)] = &[
 ];
 /// The files that may contain retired words: this list itself, and the pages that are generated from upstream's test
 /// names.
-const EXEMPT: [&str; 3] = [
+const EXEMPT: [&str; 4] = [
     "xtask/src/tidy/words.rs",
     "docs/record/conformance.md",
+    "docs/record/rootless-conformance.md",
     "docs/record/upstream-tests.md",
 ];
 const CHECKED_SUFFIXES: [&str; 5] = [".rs", ".md", ".sh", ".proto", "Makefile"];
