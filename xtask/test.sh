@@ -48,6 +48,7 @@ install_for() {
         *generic_device_plugin*) $tools generic-device-plugin{,-manifest} ;;
         *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
+        *" nfs::"*::*) xtask/setup/guest.sh ;;
         *" guest::"*) xtask/setup/guest.sh ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
         *" ingress::tests::peers::"*) xtask/setup/packages.sh network; $tools oauth2-proxy ;;

@@ -17,6 +17,7 @@ pub mod lifecycle;
 pub mod limit_range;
 pub mod load_balancer;
 pub mod namespace;
+pub mod nfs;
 pub mod node;
 pub mod pod_security;
 pub mod probe;

@@ -376,12 +376,23 @@ pub(crate) fn name() -> Result<String> {
     Ok(gethostname()?.to_string_lossy().to_lowercase())
 }
 
-/// Removes a file, link or directory tree, unless it is gone already. A mount point is only emptied.
+/// Removes a file, link or directory tree, unless it is gone already. Fails at a mount point, whose files stay.
 pub(crate) fn remove_path(path: &Path) -> std::io::Result<()> {
-    use std::io::ErrorKind::{NotFound, ResourceBusy};
-    match corten_node_agent::tree::remove(path) {
-        Err(error) if error.kind() == NotFound => Ok(()),
-        Err(error) if error.kind() == ResourceBusy && path.read_dir()?.next().is_none() => Ok(()),
+    named_removal(path, corten_node_agent::tree::remove(path))
+}
+
+/// Does [`remove_path`] for a directory of Corten at which an operator may have mounted a disk. Such a disk is emptied.
+pub(crate) fn remove_or_empty_disk(dir: &Path) -> std::io::Result<()> {
+    if corten_node_agent::host::mounts::is_mounted(dir) && dir.is_dir() {
+        return named_removal(dir, corten_node_agent::tree::empty_own_disk(dir));
+    }
+    remove_path(dir)
+}
+
+/// Adds `path` to the error of its removal. A path that does not exist is no error.
+fn named_removal(path: &Path, result: std::io::Result<()>) -> std::io::Result<()> {
+    match result {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         other => other.map_err(|error| {
             let message = format!("cannot remove {}: {error}", path.display());
             std::io::Error::new(error.kind(), message)

@@ -93,8 +93,9 @@ impl Guest {
              -netdev tap,id=lab,ifname=tap0,script=no,downscript=no \
              -device virtio-net-pci,romfile=,netdev=lab,mac=02:00:00:00:08:{index:02x}"
         );
+        // Without `no_timer_check`, the kernel panics at boot if a busy machine delays its timer interrupts.
         let kernel_arguments = "root=/dev/vda rw init=/usr/sbin/guest-init console=ttyS0 quiet panic=-1 \
-            net.ifnames=0 mitigations=off cryptomgr.notests";
+            net.ifnames=0 mitigations=off cryptomgr.notests no_timer_check";
         let namespace = format!("{}-{}", self.lab.plan().name, self.host.name);
         let mut qemu = Command::new("nsenter");
         qemu.arg(format!("--net=/run/netns/{namespace}"))

@@ -29,6 +29,7 @@ mod kubelet;
 mod messy;
 mod metrics;
 mod nat;
+mod nfs;
 mod outage;
 mod pod_lifecycle;
 mod pods;

@@ -29,12 +29,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long the node agent waits for a file system to answer a simple request, such as whether a `hostPath` exists.
 ///
 /// Beyond this limit, the pod gets an event that names the path, and the node agent tries again.
-const TIME_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// How often a pod gets an event while work on one of its file systems goes on.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long an answer that came after `TIME_LIMIT` stays valid. Without this, every caller would begin a new probe of a
 /// slow file system and give up before it ends.
 const LATE_ANSWER_VALID: Duration = Duration::from_secs(30);
+/// After how many seconds the process of a probe is ended. It would otherwise outlive its pod and the agent, and keep a
+/// dead NFS mount alive in the kernel. The next caller begins a new probe.
+const PROBE_SECONDS_MAX: &str = "120";
+/// The exit code with which the program `timeout` says that it has ended its command.
+const TIMED_OUT: i32 = 124;
 
 /// The lock of each path that has work. Stuck threads belong to the process, so this table does too.
 static LOCKS: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
@@ -81,7 +86,10 @@ pub(crate) async fn probe(path: &Path) -> io::Result<()> {
         deadline,
     } = running_probe(path)?;
     let answered = timeout_at(deadline, answer.wait_for(|has_answered| *has_answered));
-    answered.await.map(drop).map_err(|_| no_answer(path))
+    match answered.await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(no_answer(path)),
+    }
 }
 
 /// Runs `work` on a thread of its own, after all earlier work on `path`.
@@ -184,13 +192,13 @@ fn running_probe(path: &Path) -> io::Result<Probe> {
     let deadline = Instant::now() + TIME_LIMIT;
     let probed = path.to_owned();
     spawn_thread(Box::new(move || {
-        wait_for_answer(&probed);
-        if Instant::now() > deadline {
+        let has_answered = wait_for_answer(&probed);
+        if has_answered && Instant::now() > deadline {
             sender.send_replace(true);
             std::thread::sleep(LATE_ANSWER_VALID);
         }
         PROBES.lock().remove(&probed);
-        sender.send_replace(true);
+        sender.send_replace(has_answered);
     }))?;
     let probe = Probe { answer, deadline };
     probes.insert(path.to_owned(), probe.clone());
@@ -198,22 +206,25 @@ fn running_probe(path: &Path) -> io::Result<Probe> {
 }
 
 /// Blocks until the file system at `path` has answered `statfs`, which NFS and FUSE never answer from a cache.
+/// Returns `false` if the call was ended after [`PROBE_SECONDS_MAX`].
 ///
 /// A child process makes the call. Once a FUSE server has read a request, not even SIGKILL ends the caller's wait. A
 /// thread in that state would keep the agent's process and its listening sockets alive, so that no new agent could
 /// start.
-fn wait_for_answer(path: &Path) {
+fn wait_for_answer(path: &Path) -> bool {
     if needs_no_server(path) {
-        return;
+        return true;
     }
-    // The outcome does not matter. On a host without the program `stat`, the agent's own call is the first contact.
-    let _ = Command::new("stat")
-        .args(["-f", "--"])
+    // An error counts as an answer. On a host without these programs, the agent's own call is the first contact.
+    // `timeout` waits for a `stat` that outlives its signal, so such processes do not pile up.
+    let status = Command::new("timeout")
+        .args([PROBE_SECONDS_MAX, "stat", "-f", "--"])
         .arg(path)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
+    !status.is_ok_and(|status| status.code() == Some(TIMED_OUT))
 }
 
 /// Whether the kernel's caches alone show that `path` is absent or lies on a block device. That saves the process of a
@@ -236,11 +247,14 @@ fn report_wait(task: &str, current: &CurrentPath) {
         path: &path,
         task: Some(task),
     };
-    if OBSERVER
-        .try_with(|report| report(wait.to_string()))
-        .is_err()
-    {
-        tracing::warn!("{wait}");
+    report(wait.to_string());
+}
+
+/// Tells the owner of the [`observed`] action what the action is waiting for.
+pub(crate) fn report(message: String) {
+    let observed = OBSERVER.try_with(|observer| observer(message.clone()));
+    if observed.is_err() {
+        tracing::warn!("{message}");
     }
 }
 

@@ -141,7 +141,7 @@ impl BridgeNetwork {
             })?)
         })
         .await?;
-        std::fs::remove_dir_all(&state_dir).map_err(|cause| NetworkError::Write(state_dir, cause))
+        crate::tree::remove(&state_dir).map_err(|cause| NetworkError::Write(state_dir, cause))
     }
 
     fn pools(&self) -> Vec<Arc<Pool>> {

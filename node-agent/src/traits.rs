@@ -198,6 +198,8 @@ pub struct VolumeRequest {
     /// The node's allocatable `cpu` in millicores and `memory` in bytes. The downward API reports these as the
     /// `limits.*` of containers that have no limits.
     pub node_allocatable: BTreeMap<String, i64>,
+    /// Cancelled once the pod begins to stop. A setup that waits for a server then gives up.
+    pub stopping: tokio_util::sync::CancellationToken,
 }
 
 /// Where a volume is on the host.

@@ -2,7 +2,8 @@
 //! stack nor whole paths, and a bounded number of descriptors. It follows no symbolic link. Blocking.
 //!
 //! Invariant: a walk ends, however the tree changes meanwhile. It never enters a mount below its root, whose files
-//! belong to somebody else and whose file system may hang.
+//! belong to somebody else and whose file system may hang. [`remove`] does not enter a mount at its root either. The
+//! node agent and `corten` delete trees only through this module, which `xtask tidy` checks.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -135,21 +136,43 @@ impl Level {
     }
 }
 
-/// Opens the directory `name` in `parent`. Fails with `EXDEV` if it is a mount point, except on kernels without
-/// `openat2` (before 5.6).
+/// Opens the directory `name` in `parent`. Fails with `EXDEV` if it is a mount point.
 fn open_directory(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<OwnedFd> {
-    let mode = Mode::empty();
-    match rustix::fs::openat2(parent, name, DIRECTORY_FLAGS, mode, ResolveFlags::NO_XDEV) {
-        Err(Errno::NOSYS) => Ok(rustix::fs::openat(parent, name, DIRECTORY_FLAGS, mode)?),
-        opened => Ok(opened?),
-    }
+    Ok(open_in_mount(parent, name, DIRECTORY_FLAGS)?)
 }
 
 /// Whether the entry `name` of `parent` is a mount point. Unlike `stat`, this does not ask the mounted file system.
 fn is_mount_point(parent: BorrowedFd<'_>, name: &CStr) -> bool {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let opened = rustix::fs::openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV);
-    matches!(opened, Err(Errno::XDEV))
+    matches!(open_in_mount(parent, name, flags), Err(Errno::XDEV))
+}
+
+/// Opens the entry `name` of `parent`. Fails with `EXDEV` if that leads into another mount.
+fn open_in_mount(parent: BorrowedFd<'_>, name: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
+    match rustix::fs::openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
+        Err(Errno::NOSYS) => open_and_compare_mounts(parent, name, flags),
+        opened => opened,
+    }
+}
+
+/// Does [`open_in_mount`] on kernels without `openat2` (before 5.6). Device numbers would not do, because a bind mount
+/// has the number of its source.
+fn open_and_compare_mounts(
+    parent: BorrowedFd<'_>,
+    name: &CStr,
+    flags: OFlags,
+) -> Result<OwnedFd, Errno> {
+    let mount_id = |file: BorrowedFd<'_>| {
+        let facts = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()));
+        let facts = facts.map_err(|_| Errno::NOSYS)?;
+        let line = facts.lines().find(|line| line.starts_with("mnt_id:"));
+        line.map(str::to_owned).ok_or(Errno::NOSYS)
+    };
+    let opened = rustix::fs::openat(parent, name, flags, Mode::empty())?;
+    if mount_id(opened.as_fd())? != mount_id(parent)? {
+        return Err(Errno::XDEV);
+    }
+    Ok(opened)
 }
 
 pub(crate) fn is_directory(stat: &Stat) -> bool {
@@ -160,6 +183,16 @@ pub(crate) fn is_directory(stat: &Stat) -> bool {
 pub(crate) fn walk(root: &Path, bounds: &mut Bounds, visitor: &mut dyn Visitor) -> io::Result<()> {
     let name = CString::new(root.as_os_str().as_encoded_bytes())?;
     let top = rustix::fs::openat(CWD, &name, DIRECTORY_FLAGS, Mode::empty())?;
+    walk_open(top, name, bounds, visitor)
+}
+
+/// Does [`walk`] below the open directory `top`, which is called `name`.
+fn walk_open(
+    top: OwnedFd,
+    name: CString,
+    bounds: &mut Bounds,
+    visitor: &mut dyn Visitor,
+) -> io::Result<()> {
     let mut levels = vec![Level::enter(top, name, 1, bounds, visitor)?];
     while let Some(mut level) = levels.pop() {
         if let (Some(open), Some(name)) = (&level.open, level.pending.pop()) {
@@ -198,14 +231,30 @@ fn is_gone(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// `NotFound` if there is nothing at `root`. Otherwise the removal stops with the error of the first entry that cannot
-/// be removed. A mount point below `root` gives `ResourceBusy`, and its files stay.
+/// be removed. A mount point at or below `root` gives `ResourceBusy`, and its files stay.
 pub fn remove(root: &Path) -> io::Result<()> {
-    if !root.symlink_metadata()?.is_dir() {
-        return std::fs::remove_file(root);
-    }
+    let name = root.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+    let name = CString::new(name.as_encoded_bytes())?;
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let parent = rustix::fs::open(root.with_file_name("."), flags, Mode::empty())?;
+    let top = match open_in_mount(parent.as_fd(), &name, DIRECTORY_FLAGS) {
+        Err(Errno::XDEV) => return Removal.mount_point(parent.as_fd(), &name),
+        Err(Errno::NOTDIR | Errno::LOOP) => return std::fs::remove_file(root),
+        opened => opened?,
+    };
     let mut bounds = Bounds::CHANGING;
-    walk(root, &mut bounds, &mut Removal)?;
+    walk_open(top, name, &mut bounds, &mut Removal)?;
     std::fs::remove_dir(root)
+}
+
+/// Removes everything in the directory `root`, **even if `root` is a mount point**. It is only for Corten's own
+/// directories at which an operator may have mounted a disk, never for a path that has to do with a pod.
+///
+/// # Errors
+/// As for [`remove`]. A mount point below `root` is not entered.
+pub fn empty_own_disk(root: &Path) -> io::Result<()> {
+    let mut bounds = Bounds::CHANGING;
+    walk(root, &mut bounds, &mut Removal)
 }
 
 struct Removal;
@@ -271,6 +320,33 @@ pub(crate) mod tests {
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
         assert_eq!(outside.path().read_dir().unwrap().count(), 3);
         assert_eq!(remove(&root).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn no_removal_enters_a_mount_even_at_its_root_or_on_an_old_kernel() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        for path in ["share", "pod/volume"] {
+            std::fs::create_dir_all(at(path)).unwrap();
+        }
+        std::fs::write(at("share/kept"), "").unwrap();
+        rustix::mount::mount_bind(at("share"), at("pod/volume")).expect("tests run as root");
+        let removed = [
+            remove(&at("pod/volume")),
+            remove(&at("pod/volume/")),
+            remove(&at("pod")),
+            empty_own_disk(&at("pod")),
+        ];
+        let old_kernel = [("pod", c"volume"), ("", c"share")].map(|(parent, name)| {
+            let parent = std::fs::File::open(at(parent)).unwrap();
+            open_and_compare_mounts(parent.as_fd(), name, DIRECTORY_FLAGS).map(drop)
+        });
+        nix::mount::umount(&at("pod/volume")).unwrap();
+        for result in removed {
+            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        }
+        assert_eq!(old_kernel, [Err(Errno::XDEV), Ok(())]);
+        assert!(at("share/kept").exists());
     }
 
     /// A visitor that moves the directory `from` to `to` as soon as the walk is inside it, and records the directories

@@ -1,5 +1,5 @@
-//! Pod volumes: emptyDir, hostPath, configMap, secret, downwardAPI and projected. Content from the API is updated
-//! atomically.
+//! Pod volumes: emptyDir, hostPath, nfs, configMap, secret, downwardAPI and projected. Content from the API is
+//! updated atomically.
 //!
 //! ```text
 //!  volumes/<plugin>/<volume>/         what containers mount (a mount for secrets, tokens and other media)
@@ -14,7 +14,9 @@ pub mod certificates;
 mod content;
 pub mod csi;
 mod empty_dir;
+pub(crate) mod groups;
 pub(crate) mod host_path;
+pub mod nfs;
 mod sharing;
 mod tokens;
 
@@ -50,7 +52,7 @@ use tokens::Tokens;
 const READY: &str = "volumes-ready";
 /// The kubelet's directory names for the volume plugins, in the order that [`directory_of`] relies on. `csi` is not
 /// listed, because CSI drivers clean up their own directories.
-const PLUGINS: [&str; 7] = [
+const PLUGINS: [&str; 8] = [
     "configmap",
     "secret",
     "projected",
@@ -58,6 +60,7 @@ const PLUGINS: [&str; 7] = [
     "image",
     "empty-dir",
     "local-volume",
+    nfs::PLUGIN,
 ];
 /// How long a restarted agent waits for the API server when it sets up a pod's volumes again, before it goes on with
 /// their existing files.
@@ -69,6 +72,7 @@ pub struct Volumes {
     tokens: Tokens,
     storage: Option<Arc<Storage>>,
     certificates: Option<Certificates>,
+    nfs: nfs::Mounter,
     /// The sizes of each pod's volumes whose content comes from the API, by pod UID.
     sizes: Mutex<HashMap<String, Sizes>>,
     /// The locks for refreshing each pod's volumes, by pod UID. A pod has an entry from the setup of its volumes until
@@ -123,6 +127,7 @@ impl Volumes {
             tokens: Tokens::default(),
             storage: None,
             certificates: None,
+            nfs: nfs::Mounter::default(),
             sizes: Mutex::default(),
             refreshes: Mutex::default(),
         }
@@ -142,6 +147,14 @@ impl Volumes {
         self
     }
 
+    /// Makes NFS volumes be mounted by `program` instead of the host's `mount.nfs`. Tests use this on kernels without
+    /// NFS.
+    #[must_use]
+    pub fn with_nfs_helper(mut self, program: PathBuf) -> Self {
+        self.nfs.helper = Some(program);
+        self
+    }
+
     async fn prepare(
         &self,
         request: &VolumeRequest,
@@ -156,6 +169,10 @@ impl Volumes {
             return fs_calls::run_within(path, move || host_path::prepare(&source)).await?;
         }
         crate::supervisor::user_namespace::check_ids(None, fs_group(&request.pod))?;
+        if let Some(source) = &volume.nfs {
+            let share = nfs::Share::new(source, &[], source.read_only == Some(true))?;
+            return self.nfs.prepare(request, &volume.name, &share).await;
+        }
         if let Some(empty) = &volume.empty_dir {
             empty_dir::prepare(request, &setup.limits, empty, &dir)?;
             return Ok(PreparedVolume {
@@ -165,7 +182,9 @@ impl Volumes {
             });
         }
         if let Some(storage) = &self.storage
-            && let Some(prepared) = storage.prepare(request, volume, &mut setup.records).await?
+            && let Some(prepared) = storage
+                .prepare(request, volume, &mut setup.records, &self.nfs)
+                .await?
         {
             return Ok(prepared);
         }
@@ -350,6 +369,7 @@ impl VolumeService for Volumes {
             drop(refresh.running.lock().await);
         }
         self.tokens.forget(&pod.uid);
+        self.nfs.forget(&pod.uid);
         self.sizes.lock().remove(&pod.uid);
         if let Some(certificates) = &self.certificates {
             certificates.remove_pod(&pod.uid);
@@ -428,7 +448,7 @@ fn fs_user(pod: &Pod) -> Option<u32> {
     u32::try_from(first).ok().filter(|_| same)
 }
 
-/// The JSON field name of a volume's source, such as `nfs`. Used in error messages.
+/// The JSON field name of a volume's source, such as `iscsi`. Used in error messages.
 fn kind_of(volume: &Volume) -> String {
     let json = serde_json::to_value(volume).unwrap_or_default();
     let mut keys = json

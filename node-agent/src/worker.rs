@@ -16,6 +16,7 @@ pub mod pause;
 mod policy_gate;
 mod publish;
 mod resize;
+mod shares;
 mod start;
 mod subpath;
 mod termination;
@@ -150,6 +151,8 @@ pub(crate) struct Shared {
     reading: tokio::sync::Semaphore,
     /// Cancelled once the pod begins to stop.
     stopping: CancellationToken,
+    /// What the pod's owner has been told about its NFS shares. It is locked during a check of the shares.
+    share_report: tokio::sync::Mutex<shares::Reported>,
     /// When and why an image volume last failed.
     image_volume_failure: Mutex<Option<(std::time::Instant, crate::traits::VolumeError)>>,
 }
@@ -221,6 +224,7 @@ fn spawn(
         directories_left: Mutex::new(subpath::DIRECTORIES_MAX),
         reading: tokio::sync::Semaphore::new(READERS_MAX),
         stopping: CancellationToken::new(),
+        share_report: tokio::sync::Mutex::default(),
         image_volume_failure: Mutex::default(),
     });
     let first = match refusal {
@@ -312,6 +316,7 @@ impl Worker {
                         self.shared.context.objects.keep_for(&self.machine.pod);
                     }
                     effects::refresh_volumes(&self.shared, &self.machine);
+                    shares::watch(&self.shared, &self.machine);
                     Event::Tick
                 }
             };

@@ -7,6 +7,7 @@ mod clock;
 mod keys;
 mod layers;
 mod manual;
+mod removal;
 mod words;
 
 use std::fs;
@@ -54,6 +55,7 @@ fn check(root: &Path) -> Result<Vec<String>> {
             rust_file(&file, &text, &mut errors);
             bindings::check(&file, &text, &mut errors);
             clock::check(&file, &text, &mut errors);
+            removal::check(&file, &text, &mut errors);
             keys::check(&file, &text, &known_keys, &mut errors);
         }
         if file.ends_with("Cargo.toml") && file != "Cargo.toml" {

@@ -92,6 +92,11 @@ pub const DEFAULT_STORAGE_CLASS_BETA: &str = "storageclass.beta.kubernetes.io/is
 /// The deprecated annotation that named the StorageClass of a PersistentVolume or PersistentVolumeClaim before the
 /// field `spec.storageClassName` existed.
 pub const STORAGE_CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
+/// The deprecated annotation that held the mount options of a PersistentVolume before the field `spec.mountOptions`
+/// existed.
+pub const MOUNT_OPTIONS_BETA: &str = "volume.beta.kubernetes.io/mount-options";
+/// The annotation on a PersistentVolume that names a group which the containers of its pods get.
+pub const VOLUME_GROUP: &str = "pv.beta.kubernetes.io/gid";
 /// The taint of a node whose Ready condition is False.
 pub const TAINT_NOT_READY: &str = "node.kubernetes.io/not-ready";
 /// The taint of a node whose Ready condition is Unknown.

@@ -41,6 +41,16 @@ pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotation(key)
 }
 
+/// Whether the files of a pod's volume lie on a file system that the node agent does not make itself, and which may
+/// therefore hang or go away.
+pub fn is_external(volume: &Volume) -> bool {
+    volume.host_path.is_some()
+        || volume.nfs.is_some()
+        || volume.csi.is_some()
+        || volume.persistent_volume_claim.is_some()
+        || volume.ephemeral.is_some()
+}
+
 /// Formats a number of bytes as a quantity, such as `10Gi`.
 pub fn format_size(bytes: i64) -> String {
     Quantity::new(bytes, Format::BinarySi).to_string()

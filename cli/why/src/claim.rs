@@ -192,9 +192,9 @@ fn with_class(
     if let Some(why) = unsupported.filter(|_| class.provisioner == local::DRIVER) {
         let summary = format!("the class {name} cannot serve it");
         let cause = Cause::new(Reason::UnsupportedClaim, object, summary).evidence(why);
-        let command = recreate(object, "accessModes", json!(["ReadWriteOnce"]));
-        return Some(if why.contains("ReadWriteOnce") {
-            cause.fix(format!("{RECREATE} for one node."), command)
+        let command = recreate(object, "selector", Value::Null);
+        return Some(if why.contains("selector") {
+            cause.fix(format!("{RECREATE} without a selector."), command)
         } else {
             cause
         });

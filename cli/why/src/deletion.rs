@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::discovery::{self, Served};
 use crate::file_system;
 use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, under};
+use crate::nfs;
 use crate::node;
 use crate::owner::Workload;
 use crate::reason::Reason;
@@ -191,7 +192,7 @@ impl Search<'_> {
             .snapshot
             .is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS);
         if is_overdue {
-            return Some(vec![self.overdue_pod(object, meta, name).into()]);
+            return Some(vec![self.overdue_pod(object, &pod, name).into()]);
         }
         let cause = Cause::new(
             Reason::Stopping,
@@ -207,15 +208,17 @@ impl Search<'_> {
 
     /// Explains a deleted pod whose grace period has long ended although its `node` is ready. A shorter grace period
     /// would not help such a pod.
-    fn overdue_pod(&self, object: &ObjectRef, meta: &ObjectMeta, node: &str) -> Cause {
-        let failed = self.snapshot.events(meta).iter().find(|event| {
+    fn overdue_pod(&self, object: &ObjectRef, pod: &Pod, node: &str) -> Cause {
+        let failed = self.snapshot.events(&pod.metadata).iter().find(|event| {
             matches!(
                 or_empty(&event.reason),
                 "FailedKillPod" | "FailedUnmount" | "FailedPreStopHook" | "WaitingForFileSystem"
             )
         });
         let message = failed.map_or("", |event| or_empty(&event.message));
-        file_system::unkillable(object, node, message)
+        nfs::outage(self.snapshot, pod)
+            .map(|cause| cause.evidence(message))
+            .or_else(|| file_system::unkillable(object, node, message))
             .or_else(|| file_system::wait(object, node, message))
             .unwrap_or_else(|| {
                 let summary = format!("its grace period is over, and {node} is not done with it");

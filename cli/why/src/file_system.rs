@@ -3,11 +3,16 @@
 use corten_api::messages::node::{FileSystemWait, SurvivesKill};
 
 use crate::finding::{Cause, ObjectRef};
+use crate::nfs;
 use crate::reason::Reason;
 use crate::text::quote;
 
-/// Returns a cause if the node agent's `message` says that `pod` waits for a file system of `node`.
+/// Returns a cause if the node agent's `message` says that `pod` waits for a file system of `node`, or for an NFS
+/// share.
 pub(crate) fn wait(pod: &ObjectRef, node: &str, message: &str) -> Option<Cause> {
+    if let Some(cause) = nfs::cause(pod, node, message) {
+        return Some(cause);
+    }
     let FileSystemWait { path, task } = FileSystemWait::parse(message)?;
     let summary = match task {
         Some(_) => format!("it waits for slow or stuck work on {path} of {node}"),

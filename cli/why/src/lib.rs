@@ -19,6 +19,7 @@
 //! creation, claim           why pods cannot be created; why a claim is not bound
 //! deletion                  why an object does not go away
 //! file_system               a pod that waits for a file system, or cannot be killed
+//! nfs                       a share that cannot be mounted, or has stopped working
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
 //! cloud                     what a cloud controller manager has not done
 //! host                      what a host's daemon reports about its disks, clock and keys
@@ -48,6 +49,7 @@ mod finding;
 pub mod host;
 mod ingress;
 mod namespace_start;
+mod nfs;
 mod node;
 mod owner;
 mod pod;

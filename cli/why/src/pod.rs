@@ -14,7 +14,7 @@ use crate::owner::{Case, containers};
 use crate::reason::Reason;
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::or_empty;
-use crate::{container, deletion, file_system, node, scheduling};
+use crate::{container, deletion, file_system, nfs, node, scheduling};
 
 /// The reasons of the events that explain why a pod's containers have not been created. The node agent pulls images
 /// only after the rest is set up.
@@ -34,6 +34,12 @@ pub(crate) fn findings(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
     let object = ObjectRef::of(pod);
     if pod.metadata.deletion_timestamp.is_some() {
         return deletion::findings(snapshot, &object, &pod.metadata);
+    }
+    // A share that has stopped working explains failing probes and crashes, and a pod can also be Ready meanwhile.
+    if pod::phase(pod) == PodPhase::Running
+        && let Some(cause) = nfs::outage(snapshot, pod)
+    {
+        return under(&object, "cannot use a volume", [cause]);
     }
     let Some(case) = &(!is_well(pod)).then(|| Case::of(snapshot, pod)).flatten() else {
         return Vec::new();

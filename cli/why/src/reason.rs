@@ -176,6 +176,14 @@ pub enum Reason {
     MountFailed,
     /// A NetworkPolicy keeps a client from a port of a Service's pods, or admits nobody to that port.
     NetworkPolicy,
+    /// A pod has an NFS volume, but its node cannot mount NFS. The node lacks the program `mount.nfs` or the kernel's
+    /// module, or is rootless.
+    NfsClientMissing,
+    /// The server of a pod's NFS volume does not answer or refuses connections, or its name cannot be resolved.
+    NfsServerDown,
+    /// The server of a pod's NFS volume answers, but does not give the share to the pod's node. For example, the export
+    /// is gone or does not list the node.
+    NfsShareRefused,
     /// A PersistentVolumeClaim names no StorageClass, and no StorageClass is the default.
     NoDefaultStorageClass,
     /// The controller cannot give a Service of type `LoadBalancer` an external address, for example because its port is
@@ -360,7 +368,7 @@ pub enum Reason {
     /// is an ExternalName Service that the ingress cannot follow.
     UnsupportedBackend,
     /// A PersistentVolumeClaim or its StorageClass asks for something that local volumes do not support, such as
-    /// `ReadWriteMany`.
+    /// a selector.
     UnsupportedClaim,
     /// A path of an Ingress is not served, because it is a regular expression that the built-in ingress cannot compile.
     UnsupportedPath,

@@ -29,7 +29,7 @@ use nix::sys::signal::Signal;
 
 use crate::cluster::Stack;
 use crate::cluster::roles::Role;
-use crate::host::detach::{remove_cgroups, stop_containers};
+use crate::host::detach::remove_containers;
 use crate::host::units::Children;
 
 pub use plan::{Host, Plan, Shape};
@@ -321,7 +321,7 @@ impl Lab {
         }
         for host in &self.plan.hosts {
             let prefix = self.plan.cgroup_prefix(host);
-            keep(stop_containers(&prefix).and_then(|()| remove_cgroups(&prefix)));
+            keep(remove_containers(&[prefix]));
         }
         keep(net::delete(&self.plan));
         keep(process::remove_directory(&self.plan.dir));

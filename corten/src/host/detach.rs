@@ -17,15 +17,16 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::host::Paths;
+use crate::host::{Paths, remove_path};
 
 /// The cgroups of the QoS classes, in which pod cgroups are created. Nested cgroups come before their parent.
 const CLASSES: [&str; 3] = ["kubepods/besteffort", "kubepods/burstable", "kubepods"];
 
 const POLL: Duration = Duration::from_millis(20);
-/// How long to wait for `corten up` to exit, or for the cgroups of killed containers to become removable. About the sum
-/// of the stop timeouts that `corten up` has for its roles.
+/// How long to wait for `corten up` to exit. About the sum of the stop timeouts that `corten up` has for its roles.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(70);
+/// How long to wait for all killed processes of a node to release their memory and leave their cgroups.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts `command` in its own process group with its output in `log`; returns its PID.
 ///
@@ -161,11 +162,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     // Run the CNI `DEL` commands first, because a provider's plugin may need its own agent pod and the Service rules
     // that lead to the API server.
     leave_network(paths.data_dir.join("node").join(cni::STATE_DIR));
-    stop_containers(&paths.cgroup_prefix())?;
-    for group in pod_cgroups(paths) {
-        stop_containers(&group)?;
-        remove_cgroups(&group)?;
-    }
+    remove_containers(&[vec![paths.cgroup_prefix()], pod_cgroups(paths)].concat())?;
     if paths.cgroup_prefix() == CGROUP_PREFIX {
         for (root, class) in cgroup_roots()
             .iter()
@@ -215,10 +212,10 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     for link in links(paths, node) {
         quiet("ip", &["link", "delete", &link]);
     }
-    remove_node_state(&paths.run_dir.join("node"))?;
+    // The node agent makes its run directory again.
+    remove_path(&paths.run_dir.join("node"))?;
     // Removing the ingress's run directory also stops the ingress process, which exits when its control socket is gone.
-    remove_node_state(&paths.run_dir.join("ingress"))?;
-    remove_cgroups(&paths.cgroup_prefix())
+    Ok(remove_path(&paths.run_dir.join("ingress"))?)
 }
 
 /// The cgroup paths at which this node's pods may be. Each pod is named separately, because `/kubepods` may also hold
@@ -321,30 +318,42 @@ fn unmount_contents(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes the runtime state of dead containers; the node agent recreates the directory.
-fn remove_node_state(dir: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", dir.display()))
+/// Kills every process in the cgroups at and below `prefixes`, and removes those cgroups from every hierarchy.
+///
+/// A process that waits in the kernel, as for a dead NFS server, outlives SIGKILL. It never runs its program again, so
+/// its cgroup is left behind with a warning.
+pub(crate) fn remove_containers(prefixes: &[String]) -> Result<()> {
+    prefixes.iter().try_for_each(|it| stop_containers(it))?;
+    let give_up = Instant::now() + EXIT_TIMEOUT;
+    for prefix in prefixes {
+        if !remove_cgroups(prefix, give_up)? {
+            eprintln!(
+                "corten: a killed process in the cgroup {prefix} still waits in the kernel, as for a dead NFS server; \
+                 it ends when the server answers, or at a reboot, which loses its unwritten data"
+            );
         }
-        _ => Ok(()),
     }
+    Ok(())
 }
 
-/// Removes the cgroups below `prefix` in every hierarchy. Call [`stop_containers`] first.
-pub(crate) fn remove_cgroups(prefix: &str) -> Result<()> {
+/// Removes the cgroups below `prefix` in every hierarchy. Returns `false` if one still has a process at `give_up`.
+fn remove_cgroups(prefix: &str, give_up: Instant) -> Result<bool> {
+    let mut is_removed = true;
     for root in cgroup_roots() {
         let tree = root.join(prefix.trim_start_matches('/'));
-        let give_up = Instant::now() + STOP_TIMEOUT;
         // Retry while the cgroup is busy, which it stays until the killed processes have released their memory.
         while let Err(error) = remove_cgroup_tree(&tree) {
-            if error.kind() != std::io::ErrorKind::ResourceBusy || Instant::now() > give_up {
+            if error.kind() != std::io::ErrorKind::ResourceBusy {
                 return Err(error).with_context(|| format!("cannot remove {}", tree.display()));
+            }
+            if Instant::now() > give_up {
+                is_removed = false;
+                break;
             }
             std::thread::sleep(POLL);
         }
     }
-    Ok(())
+    Ok(is_removed)
 }
 
 /// Removes the cgroup `dir` and all cgroups below it. One that does not exist is no error.
@@ -362,8 +371,11 @@ pub(crate) fn remove_cgroup_tree(dir: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Kills every process in the cgroups below `prefix` (v1 and v2 mounts alike).
+/// Kills every process in the cgroups below `prefix` (v1 and v2 mounts alike). A killed process may still wait in the
+/// kernel afterwards. Fails only if new processes keep appearing.
 pub fn stop_containers(prefix: &str) -> Result<()> {
+    let mut killed = std::collections::BTreeSet::new();
+    let mut has_new = false;
     for _ in 0..50 {
         let mut pids = Vec::new();
         for root in cgroup_roots() {
@@ -374,12 +386,17 @@ pub fn stop_containers(prefix: &str) -> Result<()> {
         if pids.is_empty() {
             return Ok(());
         }
+        has_new = false;
         for pid in pids {
+            has_new |= killed.insert(pid);
             signal(pid, Signal::SIGKILL)?;
         }
         std::thread::sleep(POLL);
     }
-    bail!("some containers could not be killed")
+    if has_new {
+        bail!("some containers could not be killed");
+    }
+    Ok(())
 }
 
 fn cgroup_roots() -> Vec<std::path::PathBuf> {
@@ -489,8 +506,7 @@ mod tests {
             joined += usize::from(written.is_ok());
         }
         assert!(joined > 0);
-        stop_containers(&prefix).expect("stopped");
-        remove_cgroups(&prefix).expect("removed");
+        remove_containers(std::slice::from_ref(&prefix)).expect("removed");
         assert!(!container.wait().expect("reaped").success());
         assert!(roots.iter().all(|root| !root.join(&prefix).exists()));
     }

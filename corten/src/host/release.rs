@@ -109,7 +109,7 @@ pub fn remove(layout: &Layout, version: Version) -> Result<()> {
         // Remove the `corten` executable first. If this process is killed midway, the remaining files then do not count
         // as a staged release.
         let _ = std::fs::remove_file(dir.join("bin/corten"));
-        std::fs::remove_dir_all(dir)?;
+        super::remove_path(&dir)?;
     }
     Ok(super::remove_path(
         &layout.accepted_file(&version.to_string()),

@@ -255,9 +255,7 @@ async fn ready_once_voter(
 /// directory is kept.
 fn set_aside(data_dir: &Path) -> std::io::Result<()> {
     let aside = data_dir.with_extension("removed");
-    if aside.exists() {
-        std::fs::remove_dir_all(&aside)?;
-    }
+    crate::host::remove_path(&aside)?;
     std::fs::rename(data_dir, aside)
 }
 

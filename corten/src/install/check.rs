@@ -14,6 +14,7 @@ use anyhow::Result;
 use corten_base::command::{in_path, run};
 use corten_node_agent::cgroup::Cgroups;
 use corten_node_agent::network::{cni, firewall};
+use corten_node_agent::volumes::nfs;
 use corten_why::host::ProblemKind;
 use k8s_openapi::api::core::v1::Node;
 
@@ -129,6 +130,7 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
     }
     if has_agent {
         found.extend(runtimes(layout).await);
+        found.extend(nfs_client(layout));
         let cgroups = Cgroups::detect().unwrap_or(Cgroups::NONE);
         let warning = corten_node_agent::host::user_namespace_warning(&cgroups);
         found.extend(warning.map(Finding::Warning));
@@ -191,6 +193,14 @@ async fn runtimes(layout: &Layout) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// Checks for the NFS client if a pod of this host has an NFS volume. Other hosts do not need the client.
+fn nfs_client(layout: &Layout) -> Option<Finding> {
+    let pods = corten_node_agent::worker::stored_pods(&layout.data_dir().join("node"));
+    let is_missing = nfs::helper().is_none() && pods.iter().any(|pod| nfs::is_used_by(pod));
+    let text = "a pod has an NFS volume, and mount.nfs is missing: apt-get install nfs-common, or dnf install nfs-utils";
+    is_missing.then(|| Finding::Problem(text.to_owned()))
 }
 
 /// Warns if `output`, from the `--version` of runc or crun, shows a version older than the fixes for CVE-2026-47766 and

@@ -28,7 +28,7 @@ use crate::host::identity;
 use crate::host::layout::Layout;
 use crate::host::steps::{Progress, delete, retry};
 use crate::host::units::Systemd;
-use crate::host::{detach, remove_path};
+use crate::host::{detach, remove_or_empty_disk, remove_path};
 
 /// How long `corten reset` tries to reach the API server to deregister the node. After that, the host is reset all the
 /// same.
@@ -301,14 +301,10 @@ async fn deregister(installation: &Installation) -> String {
 }
 
 pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
-    [
-        layout.kubeconfig(),
-        layout.break_glass_kubeconfig(),
-        layout.pki_dir(),
-        crate::host::kubelet::dir(layout),
-    ]
-    .iter()
-    .try_for_each(|path| remove_path(path))
+    remove_path(&layout.kubeconfig())?;
+    remove_path(&layout.break_glass_kubeconfig())?;
+    remove_or_empty_disk(&layout.pki_dir())?;
+    remove_path(&crate::host::kubelet::dir(layout))
 }
 
 /// Removes the files of the cluster's configuration, except the key that encrypts backups. The backups outlast a reset,
@@ -345,11 +341,7 @@ fn remove_state(layout: &Layout) -> Result<()> {
     // The node agent's directory is not searched for volume files by name, because it has unpacked images in which any
     // file name can occur. Its `volume-dir` link says whether it holds volumes.
     let node_dir = layout.data_dir().join("node");
-    for pod in corten_node_agent::worker::stored_pods(&node_dir) {
-        corten_node_agent::paths::kubelet_pod_dir(&pod)
-            .map(|it| mounts::remove_tree(&it))
-            .transpose()?;
-    }
+    remove_pod_volumes(&node_dir)?;
     let volume_dir = std::fs::read_link(node_dir.join("volume-dir")).unwrap_or_default();
     let holds_volumes = |path: &Path| {
         if path == node_dir {
@@ -391,9 +383,22 @@ fn remove_state(layout: &Layout) -> Result<()> {
         })
         .chain(settings)
     {
-        remove_path(&path)?;
+        if path == store_dir || path == node_dir {
+            remove_or_empty_disk(&path)?;
+        } else {
+            remove_path(&path)?;
+        }
     }
     Ok(())
+}
+
+/// Unmounts the volumes of the pods that the node agent has stored in `node_dir`, and removes the pods' directories in
+/// the kubelet directory.
+fn remove_pod_volumes(node_dir: &Path) -> std::io::Result<()> {
+    corten_node_agent::worker::stored_pods(node_dir)
+        .iter()
+        .filter_map(|pod| corten_node_agent::paths::kubelet_pod_dir(pod))
+        .try_for_each(|dir| mounts::remove_tree(&dir))
 }
 
 /// Whether the path is a local volume's file or directory, or has one below it. A directory that cannot be read may
@@ -463,6 +468,29 @@ mod tests {
         mounts::unmount_tree(dir.path()).unwrap();
         removed.unwrap();
         assert_eq!(files.map(|file| file.exists()), [false, false, true, true]);
+    }
+
+    #[test]
+    fn the_files_of_a_pods_mounted_share_survive() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let [share, kubelet] = ["share", "kubelet/pods/u"].map(|it| dir.path().join(it));
+        let pod = layout.data_dir().join("node/pods/u");
+        corten_base::pki::write_public(&share.join("kept"), "").unwrap();
+        std::fs::create_dir_all(&pod).unwrap();
+        std::os::unix::fs::symlink(&kubelet, pod.join("kubelet")).unwrap();
+        for name in ["volumes/kubernetes.io~nfs/v", "volume-subpaths/c/0"] {
+            std::fs::create_dir_all(kubelet.join(name)).unwrap();
+            rustix::mount::mount_bind(&share, kubelet.join(name)).expect("needs root");
+        }
+        let refused = remove_path(&kubelet.join("volume-subpaths/c/0"));
+        let removed = remove_state(&layout);
+        mounts::unmount_tree(dir.path()).unwrap();
+        refused.unwrap_err();
+        removed.unwrap();
+        assert!(share.join("kept").exists() && !kubelet.exists());
     }
 
     #[test]

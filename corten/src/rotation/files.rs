@@ -42,7 +42,7 @@ impl Journal {
 
     /// Deletes the host's rotation directory, with the journal and the server's exchange key.
     pub(crate) fn remove(pki: &Pki) -> Result<()> {
-        Ok(unless_absent(std::fs::remove_dir_all(pki.path(DIR)))?)
+        Ok(crate::host::remove_path(&pki.path(DIR))?)
     }
 
     /// Whether the host has finished the last phase.

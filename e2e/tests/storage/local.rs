@@ -38,15 +38,24 @@ fn writer() -> Value {
     pod
 }
 
+/// A second pod of the ReadWriteMany claim `files` goes to the volume's node, and sees what the first has written.
+fn share_on_one_node(cluster: &Cluster) -> Result<()> {
+    let mut reader = pod("sharer", &[uses("files")]);
+    reader["spec"]["nodeSelector"] = json!({});
+    create(cluster, &[&reader])?;
+    prints(cluster, "sharer", "cat /0/a/b/f", "file")?;
+    ensure!(cluster.field("pod", "sharer", "/spec/nodeName")? == "h1");
+    delete(cluster, "pod/sharer")
+}
+
 fn sizes_are_real(cluster: &Cluster) -> Result<()> {
     step("a file system and a block volume");
     let mut raw = claim("raw", "16Mi");
-    let mut many = claim("many", "16Mi");
+    let mut files = claim("files", "16Mi");
     raw["spec"]["volumeMode"] = json!("Block");
-    many["spec"]["accessModes"] = json!(["ReadWriteMany"]);
-    create(cluster, &[&claim("files", "16Mi"), &raw, &many])?;
+    files["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    create(cluster, &[&files, &raw])?;
     event(cluster, "files", "waiting for first consumer")?;
-    event(cluster, "many", "ask for ReadWriteOnce")?;
     create(cluster, &[&writer()])?;
     let write = "echo file > /sub/f; echo block > /dev/raw; stat -c %g /1/a/b/f; touch /1/x";
     prints(
@@ -55,6 +64,7 @@ fn sizes_are_real(cluster: &Cluster) -> Result<()> {
         write,
         "2000\ntouch: /1/x: Read-only file system",
     )?;
+    share_on_one_node(cluster)?;
     prints(
         cluster,
         "writer",

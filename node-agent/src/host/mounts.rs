@@ -1,5 +1,8 @@
 //! What is mounted where, as this process sees it, and how to remove directories without deleting through a mount.
 
+pub(crate) mod remote;
+
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
@@ -13,21 +16,40 @@ use rustix::io::Errno;
 /// if somebody keeps mounting.
 const UNMOUNT_PASSES: usize = 16;
 
+/// An entry of the kernel's mount table.
+struct Mount {
+    point: PathBuf,
+    fs_type: String,
+    /// What is mounted, such as a device or an NFS share.
+    source: PathBuf,
+}
+
+impl Mount {
+    /// Parses a line of `mountinfo`. It is taken as bytes, so that a path that is not UTF-8 does not hide the mount.
+    fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(|byte| *byte == b' ');
+        let point = unescape(fields.nth(4)?);
+        let mut rest = fields.skip_while(|field| *field != b"-").skip(1);
+        Some(Self {
+            point,
+            fs_type: String::from_utf8_lossy(rest.next().unwrap_or_default()).into_owned(),
+            source: unescape(rest.next().unwrap_or_default()),
+        })
+    }
+}
+
+/// All mounts that this thread sees.
+fn table() -> io::Result<Vec<Mount>> {
+    let text = std::fs::read("/proc/thread-self/mountinfo")?;
+    let lines = text.split(|byte| *byte == b'\n');
+    Ok(lines.filter_map(Mount::parse).collect())
+}
+
 /// All mount points that this thread sees. A path appears once for each mount stacked on it. The list is empty if the
 /// mount table cannot be read.
 fn points() -> Vec<PathBuf> {
-    try_points().unwrap_or_default()
-}
-
-/// Reads all mount points from `mountinfo`. The file is read as bytes, so that a path that is not UTF-8 does not hide
-/// the others.
-fn try_points() -> io::Result<Vec<PathBuf>> {
-    let table = std::fs::read("/proc/thread-self/mountinfo")?;
-    let lines = table.split(|byte| *byte == b'\n');
-    Ok(lines
-        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
-        .map(unescape)
-        .collect())
+    let mounts = table().unwrap_or_default();
+    mounts.into_iter().map(|mount| mount.point).collect()
 }
 
 /// Resolves the symbolic links in the parent of `path`, which gives the path as the kernel's mount table lists it. The
@@ -60,30 +82,42 @@ fn open_without_crossing(path: &Path) -> Result<(), Errno> {
 }
 
 /// Unmounts everything at and below `root`, deepest first. Succeeds only once the kernel lists nothing there.
-/// The sources of bind mounts keep what is mounted in them.
+/// The sources of bind mounts keep what is mounted in them. A dead server delays this by seconds at most.
 pub fn unmount_tree(root: &Path) -> io::Result<()> {
     let root = match resolved(root) {
         Ok(root) => root,
         Err(error) => return ignore_absent(Err(error)),
     };
     for _ in 0..UNMOUNT_PASSES {
-        let mut mounted = try_points()?;
-        mounted.retain(|point| point.starts_with(&root));
+        let mut mounted = table()?;
+        mounted.retain(|mount| mount.point.starts_with(&root));
         if mounted.is_empty() {
             return Ok(());
         }
-        mounted.sort();
-        stop_propagation(&mounted);
-        for point in mounted.iter().rev() {
-            // Errors are ignored. The call fails for a hidden mount, and for a mount that propagation has already
-            // removed.
-            let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
-        }
+        unmount_once(&mounted);
     }
     Err(io::Error::other(format!(
         "cannot unmount all that is below {}",
         root.display()
     )))
+}
+
+/// Tries once to unmount each of `mounts`, deepest first.
+fn unmount_once(mounts: &[Mount]) {
+    let remote = mounts.iter().filter(|mount| mount.is_remote());
+    let remote: BTreeSet<&Path> = remote.map(|mount| mount.point.as_path()).collect();
+    let mut points = Vec::from_iter(mounts.iter().map(|mount| mount.point.clone()));
+    points.sort();
+    stop_propagation(&points);
+    for point in points.iter().rev() {
+        // A mount inside a remote mount goes away with the outer one. Looking up its path would need the server.
+        let is_inside = point.ancestors().skip(1).any(|it| remote.contains(it));
+        if is_inside || (remote.contains(point.as_path()) && remote::unmount(point)) {
+            continue;
+        }
+        // Errors are ignored. The call fails for a hidden mount, and for a mount that propagation has already removed.
+        let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+    }
 }
 
 /// Turns the mounts in `sorted` into slave mounts, in preparation for unmounting them. A bind mount is a peer of its

@@ -259,7 +259,7 @@ pub async fn detach_all(state_dir: &Path) -> Vec<NetworkError> {
         .buffer_unordered(DETACH_ALL_AT_ONCE)
         .collect()
         .await;
-    let _ = std::fs::remove_dir_all(state_dir);
+    let _ = crate::tree::remove(state_dir);
     errors.into_iter().flatten().collect()
 }
 

@@ -101,6 +101,11 @@ pub enum Event {
         reason: &'static str,
         message: String,
     },
+    /// Asks for a Kubernetes Event of type Normal about the pod. The pod's state does not change.
+    Normal {
+        reason: &'static str,
+        message: String,
+    },
     VolumesReady,
     VolumesFailed {
         message: String,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! claim ─▶ volume ─┬─ csi ─▶ wait for attachment ─▶ stage ─▶ publish ─▶ fsGroup ─▶ expand
+//!                  ├─ nfs ─▶ mount.nfs
 //!                  └─ local, hostPath ─▶ the host's path
 //! ```
 //!
@@ -14,6 +15,7 @@ mod expand;
 mod host_volume;
 pub mod local;
 mod mount;
+mod nfs_volume;
 mod ownership;
 mod records;
 mod request;
@@ -37,6 +39,7 @@ use crate::config::Config;
 use crate::fs_calls;
 use crate::plugins::Handler;
 use crate::traits::{PreparedVolume, SetupError, VolumeRequest};
+use crate::volumes::{groups, nfs};
 use drivers::Drivers;
 use records::{Layout, PodRecords, Record, VolumeDir};
 use request::Source;
@@ -126,6 +129,7 @@ impl Storage {
         request: &VolumeRequest,
         wanted: &Volume,
         cache: &mut RecordCache,
+        mounter: &nfs::Mounter,
     ) -> Result<Option<PreparedVolume>, SetupError> {
         if wanted.csi.is_none() && claim_name(&request.pod, wanted).is_none() {
             return Ok(None);
@@ -146,15 +150,15 @@ impl Storage {
             Some(prepared) => prepared,
             None => {
                 cache.0 = None;
-                Box::pin(self.mount_any(request, wanted)).await?
+                Box::pin(self.mount_any(request, wanted, mounter)).await?
             }
         };
         prepared.read_only |= request::is_read_only(wanted);
         Ok(Some(prepared))
     }
 
-    /// Refreshes each mounted CSI volume of a pod once, even if several entries of `spec.volumes` name it. Returns the
-    /// name and error of each volume that failed.
+    /// Refreshes each mounted CSI volume of a pod once, even if several entries of `spec.volumes` name it, and measures
+    /// the pod's NFS volumes. Returns the name and error of each volume that failed.
     pub(crate) async fn refresh<'a>(
         &self,
         request: &'a VolumeRequest,
@@ -170,6 +174,7 @@ impl Storage {
                 failed.push((wanted.name.as_str(), cause));
             }
         }
+        self.measure_shares(request).await;
         failed
     }
 
@@ -209,6 +214,7 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
+        mounter: &nfs::Mounter,
     ) -> Result<PreparedVolume, SetupError> {
         let Some(claim) = self.claim(request, wanted).await? else {
             return self
@@ -230,6 +236,15 @@ impl Storage {
                 "the node affinity of volume {} excludes this node",
                 volume::name(&volume)
             )));
+        }
+        groups::record(&request.pod_dir, &volume)?;
+        if let Some(source) = volume.spec.as_ref().and_then(|spec| spec.nfs.as_ref()) {
+            let bound = nfs_volume::Bound {
+                claim: &claim,
+                volume: &volume,
+                source,
+            };
+            return nfs_volume::prepare(mounter, request, wanted, bound).await;
         }
         match Source::persistent(request, &claim, &volume) {
             Some(source) => self.mount(request, source).await,

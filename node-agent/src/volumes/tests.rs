@@ -71,6 +71,7 @@ pub(crate) fn request(dir: &Path, volumes: serde_json::Value) -> VolumeRequest {
         host_ips: Vec::new(),
         node_name: "n".to_owned(),
         node_allocatable: BTreeMap::new(),
+        stopping: CancellationToken::new(),
     }
 }
 
@@ -168,8 +169,8 @@ async fn missing_objects_and_unsupported_volume_types_are_reported() {
             "secret \"s\" not found",
         ),
         (
-            json!({"name": "v", "nfs": {"server": "x", "path": "/"}}),
-            "volume type \"nfs\" is not supported",
+            json!({"name": "v", "fc": {"lun": 1}}),
+            "volume type \"fc\" is not supported",
         ),
         (
             json!({"name": "v", "hostPath": {"path": "/proc/version", "type": "Directory"}}),

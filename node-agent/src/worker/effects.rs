@@ -124,6 +124,7 @@ fn volume_request(shared: &Shared, mut pod: Arc<Pod>, pod_ips: PodIps) -> Volume
         host_ips: shared.context.host_ips.clone(),
         node_name: shared.context.node_name.clone(),
         node_allocatable: shared.context.allocatable.clone(),
+        stopping: shared.stopping.clone(),
     }
 }
 

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
+use corten_api::rules::storage::is_external;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::mpsc;
 
-use super::Shared;
+use super::{Shared, shares};
 use crate::fs_calls;
 use crate::pod::Event;
 
@@ -38,18 +39,30 @@ pub(super) async fn probe_volumes(
 ) -> io::Result<()> {
     let mounts = container.volume_mounts.iter().flatten();
     let mounted = BTreeSet::from_iter(mounts.map(|mount| mount.name.as_str()));
-    let external = crate::volumes::volumes(pod).filter(|volume| {
-        volume.host_path.is_some()
-            || volume.persistent_volume_claim.is_some()
-            || volume.ephemeral.is_some()
-            || volume.csi.is_some()
-    });
-    let paths: BTreeSet<PathBuf> = external
-        .filter(|volume| mounted.contains(volume.name.as_str()))
-        .filter_map(|volume| Some(shared.volumes.lock().get(&volume.name)?.host_path.clone()))
-        .collect();
+    let paths = external_paths(shared, pod, |name| mounted.contains(name));
+    let on_nfs = shares::mounted(shared, paths.clone()).await;
+    if let Some(message) = shares::problem(&on_nfs).await {
+        return Err(io::Error::other(message));
+    }
     for path in paths {
-        fs_calls::probe(&path).await?;
+        crate::volumes::nfs::check_mounted(&shared.pod_dir(), &path)?;
+        if !on_nfs.iter().any(|(checked, _)| *checked == path) {
+            fs_calls::probe(&path).await?;
+        }
     }
     Ok(())
+}
+
+/// The paths on the host of the pod's volumes that the agent does not fill itself, and whose name `is_wanted`.
+pub(super) fn external_paths(
+    shared: &Shared,
+    pod: &Pod,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<PathBuf> {
+    let prepared = shared.volumes.lock();
+    let paths: BTreeSet<PathBuf> = crate::volumes::volumes(pod)
+        .filter(|volume| is_external(volume) && is_wanted(&volume.name))
+        .filter_map(|volume| Some(prepared.get(&volume.name)?.host_path.clone()))
+        .collect();
+    paths.into_iter().collect()
 }

@@ -86,14 +86,15 @@ fn configure(
     let [passwd, group] =
         ["etc/passwd", "etc/group"].map(|it| RootFs(&request.image.layers).read_text(it));
     let image = &request.image.config;
-    let user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
+    let mut user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
+    user.add_groups(crate::volumes::groups::of_pod(&shared.pod_dir()));
     let gids = user.additional_gids.iter().copied().chain([user.gid]);
     crate::supervisor::user_namespace::check_ids(Some(user.uid), gids)
         .map_err(|error| SpecError::Create(error.to_string()))?;
     std::fs::create_dir_all(&container.dir.0)
         .map_err(|error| SpecError::Create(error.to_string()))?;
     mount_points::refuse_reserved(&request.pod, &request.spec, RootFs(&request.image.layers))?;
-    let mut volumes = bind_mounts(shared, request, env)?;
+    let mut volumes = bind_mounts(shared, request, env, &user)?;
     add_anonymous_volumes(&request.image, &container.dir.path("volumes"), &mut volumes)?;
     mount_points::make_nested(
         &request.pod,
@@ -314,6 +315,10 @@ async fn service_links(
         }
         tokio::time::sleep(SERVICES_POLL).await;
     }
+    if crate::pod::is_static(&request.pod) {
+        // A static pod may be what makes the API reachable, so it starts without these variables.
+        return Ok(read_json(&record).unwrap_or_default());
+    }
     let unknown = "services have not been read yet, so the environment is not known";
     read_json(&record).map_err(|_| SpecError::Config(unknown.to_owned()))
 }
@@ -357,7 +362,10 @@ fn bind_mounts(
     shared: &Shared,
     request: &Request,
     env: &[(String, String)],
+    user: &user::ResolvedUser,
 ) -> Result<Vec<BindMount>, SpecError> {
+    // The IDs of a user in a user namespace are not the IDs that a file server would see.
+    let user = shared.sandbox(&request.pod).host_users.then_some(user);
     let volumes = shared.volumes.lock().clone();
     let vars: BTreeMap<&str, &str> = env.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
     let sources: BTreeMap<&str, _> = crate::volumes::volumes(&request.pod)
@@ -391,7 +399,7 @@ fn bind_mounts(
                 .join(&request.spec.name)
                 .join(index.to_string());
             let mut left = shared.directories_left.lock();
-            let bind = || subpath::pin(&volume.host_path, &sub, &pin, &mut left);
+            let bind = || subpath::pin(&volume.host_path, &sub, &pin, user, &mut left);
             fs_calls::using(&volume.host_path, bind).map_err(|error| {
                 SpecError::Config(format!(
                     "failed to prepare subPath for volumeMount \"{}\" of container \"{}\": {error}",

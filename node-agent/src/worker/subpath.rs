@@ -7,8 +7,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
+use rustix::fs::{CWD, Gid, Mode, OFlags, ResolveFlags};
 
+use crate::container::spec::user::ResolvedUser;
 use crate::fs_calls;
 use crate::host::mounts;
 
@@ -20,14 +21,15 @@ use crate::host::mounts;
 pub(super) const DIRECTORIES_MAX: usize = 4096;
 
 /// Opens `sub` below `root`, creating missing directories, and bind-mounts it at `pin`. As upstream, the bind mount is
-/// not recursive, so it does not include the mounts below `sub`.
+/// not recursive, so it does not include the mounts below `sub`. `user` is the container's user.
 pub(super) fn pin(
     root: &Path,
     sub: &str,
     pin: &Path,
+    user: Option<&ResolvedUser>,
     directories_left: &mut usize,
 ) -> io::Result<()> {
-    let found = open_beneath(root, Path::new(sub), directories_left)?;
+    let found = open_as_root_or(user, root, Path::new(sub), directories_left)?;
     let is_dir = rustix::fs::fstat(&found)
         .map(|stat| rustix::fs::FileType::from_raw_mode(stat.st_mode))?
         == rustix::fs::FileType::Directory;
@@ -56,6 +58,52 @@ pub(super) fn pin(
     Ok(())
 }
 
+/// Does [`open_beneath`], and repeats it as `user` if root is refused. An NFS server with `root_squash` treats root as
+/// nobody, while the container's user often owns the share. The kubelet tries only as root.
+fn open_as_root_or(
+    user: Option<&ResolvedUser>,
+    root: &Path,
+    sub: &Path,
+    directories_left: &mut usize,
+) -> io::Result<OwnedFd> {
+    let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    let volume = open_volume(root)?;
+    let mut open = || open_in_volume(&volume, sub, directories_left);
+    let opened = match (open(), user) {
+        (Err(error), Some(user)) if is_refused(&error) => as_user(user, open),
+        (opened, _) => opened,
+    };
+    opened.map_err(|error| {
+        if !is_refused(&error) {
+            return error;
+        }
+        let advice = "neither root nor the container's user may open or create it; \
+                      on NFS, see the directory's owner and the export's root_squash";
+        io::Error::new(error.kind(), format!("{error}: {advice}"))
+    })
+}
+
+/// Runs `work` on a new thread that accesses files as `user`. The thread's real and effective IDs stay those of root, so
+/// the user's processes can neither signal nor trace it.
+fn as_user<T: Send>(
+    user: &ResolvedUser,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    let groups = Vec::from_iter(user.additional_gids.iter().copied().map(Gid::from_raw));
+    let change_and_work = || {
+        // All three calls change only this thread. The C library's `setgroups` would change all threads.
+        rustix::thread::set_thread_groups(&groups)?;
+        nix::unistd::setfsgid(user.gid.into());
+        nix::unistd::setfsuid(user.uid.into());
+        work()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, change_and_work)?;
+        let panicked = |_| io::Error::other("the thread panicked");
+        thread.join().map_err(panicked)?
+    })
+}
+
 /// Creates an empty file as a mount point. An existing file is not opened, because it may be a mount of a volume's
 /// file.
 pub(super) fn make_file(parent: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
@@ -74,18 +122,22 @@ pub(super) fn open_beneath(
     sub: &Path,
     directories_left: &mut usize,
 ) -> io::Result<OwnedFd> {
+    open_in_volume(&open_volume(root)?, sub, directories_left)
+}
+
+fn open_volume(root: &Path) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(root, flags, Mode::empty())?)
+}
+
+/// Does [`open_beneath`] below the open directory `base`.
+fn open_in_volume(base: &OwnedFd, sub: &Path, directories_left: &mut usize) -> io::Result<OwnedFd> {
     if sub.has_root() || sub.iter().any(|it| it == "..") {
         return Err(io::Error::other(format!(
             "{} must not leave its volume",
             sub.display()
         )));
     }
-    let base = rustix::fs::openat(
-        CWD,
-        root,
-        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     let open = |path: &Path| {
         rustix::fs::openat2(
@@ -119,7 +171,7 @@ pub(super) fn open_beneath(
                 // also write to the new directory.
                 let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let made = rustix::fs::openat(&parent, name, flags, Mode::empty())?;
-                let mode = rustix::fs::fstat(&base)?.st_mode;
+                let mode = rustix::fs::fstat(base)?.st_mode;
                 rustix::fs::chmod(
                     format!("/proc/self/fd/{}", made.as_raw_fd()),
                     Mode::from_raw_mode(mode),
@@ -166,6 +218,29 @@ mod tests {
         assert_eq!(made.metadata().expect("stat").mode() & 0o7777, 0o2770);
         symlink("..", dir.path().join("up")).expect("link");
         assert!(open_beneath(dir.path(), Path::new("up"), &mut 2).is_err());
+    }
+
+    /// A thread whose file system user is nobody meets the same refusals as root on a share with `root_squash`.
+    #[test]
+    fn a_sub_path_that_root_may_not_enter_is_made_as_the_containers_user() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().expect("temp dir");
+        std::os::unix::fs::chown(dir.path(), Some(1), Some(2000)).expect("tests run as root");
+        rustix::fs::chmod(dir.path(), Mode::from_raw_mode(0o770)).expect("mode");
+        let user = |uid, group| ResolvedUser {
+            uid,
+            gid: uid,
+            additional_gids: vec![group],
+            in_passwd: false,
+        };
+        let open = |container: ResolvedUser| {
+            let open = || open_as_root_or(Some(&container), dir.path(), Path::new("a/b"), &mut 2);
+            as_user(&user(65_534, 65_534), open)
+        };
+        let refused = open(user(1000, 1000)).expect_err("a stranger");
+        assert!(refused.to_string().contains("root_squash"), "{refused}");
+        let made = File::from(open(user(1000, 2000)).expect("a member of the group"));
+        assert_eq!(made.metadata().expect("stat").uid(), 1000);
     }
 
     #[test]

@@ -131,6 +131,7 @@ impl Cluster {
         let config = self.config.clone();
         let client = self.of_node.clone();
         let image = self.dir.join("image");
+        let nfs_helper = self.dir.join("mount.nfs");
         let agent = self.agent.insert(runtime());
         let built = agent.spawn(async move {
             let never = Shutdown::new();
@@ -149,6 +150,7 @@ impl Cluster {
                 images: Arc::new(DirectoryImage(image)),
                 volumes: Arc::new(
                     Volumes::new(objects)
+                        .with_nfs_helper(nfs_helper)
                         .with_storage(storage.expect("storage"))
                         .with_certificates(certificates),
                 ),

@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, NODE, until};
 use crate::harness::shell;
 
 /// Creates a pod whose container runs `line`, with `source` as the volume at `/data`.
-async fn create_pod(cluster: &Cluster, name: &str, line: &str, mut source: Value) {
+pub async fn create_pod(cluster: &Cluster, name: &str, line: &str, mut source: Value) {
     source["name"] = json!("data");
     let mut container = shell("c", line);
     container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
@@ -23,7 +23,7 @@ async fn create_pod(cluster: &Cluster, name: &str, line: &str, mut source: Value
     cluster.create::<Pod>(pod).await;
 }
 
-async fn until_running(cluster: &Cluster, name: &str) {
+pub async fn until_running(cluster: &Cluster, name: &str) {
     until(&format!("{name} runs"), async || {
         let pod: Pod = cluster.client.get("default", name).await.ok()?;
         (pod.status?.phase? == "Running").then_some(())
@@ -31,7 +31,7 @@ async fn until_running(cluster: &Cluster, name: &str) {
     .await;
 }
 
-async fn delete(cluster: &Cluster, name: &str) {
+pub async fn delete(cluster: &Cluster, name: &str) {
     let options = DeleteOptions::default().grace(1);
     let deleted = cluster
         .client
@@ -48,11 +48,16 @@ async fn delete(cluster: &Cluster, name: &str) {
 /// Waits for an event of the pod `name` which says that `path` does not answer.
 async fn until_told(cluster: &Cluster, name: &str, path: &Path) {
     let expected = format!("the file system at {path:?} does not answer");
+    until_event(cluster, name, &expected).await;
+}
+
+/// Waits for an event of the pod `name` whose message ends with `expected`.
+pub async fn until_event(cluster: &Cluster, name: &str, expected: &str) {
     let of_pod = ListOptions::default().fields(&format!("involvedObject.name={name}"));
     until(&format!("{name} has the event: {expected}"), async || {
         let events = cluster.client.list::<Event>(&of_pod).await.ok()?;
         let mut messages = events.items.into_iter().filter_map(|event| event.message);
-        messages.find(|message| message.ends_with(&expected))
+        messages.find(|message| message.ends_with(expected))
     })
     .await;
 }

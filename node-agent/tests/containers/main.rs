@@ -18,6 +18,7 @@ mod hung_mounts;
 mod images;
 mod isolation;
 mod log_cost;
+mod nfs;
 mod outage;
 mod propagation;
 mod reporting;

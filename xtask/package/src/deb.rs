@@ -30,6 +30,7 @@ pub(crate) fn build(release: &Release, files: &[u8], arch: &str) -> Result<Vec<u
     let kibibytes = files.len() / 1024;
     // The package suggests crun and runc, because containers that Corten 0.1 started still need the host's container
     // runtime. `Suggests` fits that need: apt does not install suggested packages, but `apt autoremove` keeps them.
+    // Only NFS volumes need nfs-common, which would start rpcbind on every host.
     let control = format!(
         "Package: corten-{version}\n\
          Version: {version}\n\
@@ -37,7 +38,7 @@ pub(crate) fn build(release: &Release, files: &[u8], arch: &str) -> Result<Vec<u
          Maintainer: The Corten Authors\n\
          Installed-Size: {kibibytes}\n\
          Depends: libc6 (>= 2.{GLIBC_MINOR}), libgcc-s1, libseccomp2 (>= 2.5), ca-certificates, conntrack, e2fsprogs, iproute2, mount, nftables\n\
-         Suggests: crun, runc\n\
+         Suggests: crun, nfs-common, runc\n\
          Provides: corten\n\
          Section: admin\n\
          Priority: optional\n\

@@ -56,7 +56,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 };
 
 /// The deprecated annotation that held a PersistentVolume's mount options before the field `spec.mountOptions` existed.
-const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
+const MOUNT_OPTIONS_ANNOTATION: &str = crate::rules::keys::MOUNT_OPTIONS_BETA;
 const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
 
 /// The PersistentVolume sources that no longer work. Each entry has the source's field name, the name that the warning

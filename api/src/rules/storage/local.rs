@@ -207,18 +207,12 @@ pub fn is_reclaimed(volume: &PersistentVolume) -> bool {
 }
 
 /// The reason why no local volume can be provisioned for this claim and StorageClass on any node. `None` if local
-/// volumes support everything that they ask for.
+/// volumes support everything that they ask for. They support every access mode, because their node affinity keeps all
+/// pods of a volume on one node.
 pub fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let mut parameters = class.parameters.iter().flatten();
-    if claim::access_modes(claim)
-        .iter()
-        .any(|mode| mode.ends_with("Many"))
-    {
-        Some(
-            "a local volume is on one node: ask for ReadWriteOnce, or use a class with network storage",
-        )
-    } else if claim::data_source(claim).is_some_and(|it| it.0 == claim::SourceKind::Other) {
+    if claim::data_source(claim).is_some_and(|it| it.0 == claim::SourceKind::Other) {
         Some("a local volume can be filled only from a claim or a VolumeSnapshot")
     } else if is_directory(class.parameters.as_ref())
         && (claim::data_source(claim).is_some() || spec.volume_mode.as_deref() == Some("Block"))

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::{annotation, claim, local};
-use crate::rules::keys::STORAGE_CLASS_BETA;
+use crate::rules::keys::{MOUNT_OPTIONS_BETA, STORAGE_CLASS_BETA, VOLUME_GROUP};
 use crate::rules::node_affinity::NodeTerm;
 use crate::rules::{MetaExt, VolumePhase};
 use crate::rules::{quantity, selector};
@@ -107,6 +107,21 @@ pub fn phase(volume: &PersistentVolume) -> VolumePhase {
         .as_ref()
         .and_then(|s| s.phase.as_deref())
         .map_or(VolumePhase::Pending, VolumePhase::parse)
+}
+
+/// The volume's mount options. The deprecated annotation takes precedence over the field, as in upstream's
+/// `MountOptionFromSpec` (`pkg/volume/util/util.go`).
+pub fn mount_options(volume: &PersistentVolume) -> Vec<String> {
+    if let Some(list) = annotation(&volume.metadata, MOUNT_OPTIONS_BETA) {
+        return list.split(',').map(str::to_owned).collect();
+    }
+    let options = volume.spec.as_ref().and_then(|it| it.mount_options.clone());
+    options.unwrap_or_default()
+}
+
+/// The supplementary group that the containers of the volume's pods get. The kubelet ignores a value that is no number.
+pub fn group(volume: &PersistentVolume) -> Option<u32> {
+    annotation(&volume.metadata, VOLUME_GROUP)?.parse().ok()
 }
 
 /// The volume's reclaim policy: `Retain`, `Delete` or `Recycle`.

@@ -90,7 +90,8 @@ fn each<K>(objects: &Option<Vec<Arc<K>>>, rule: impl Fn(&Arc<K>) -> Vec<Finding>
 fn outside_workloads(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
     // The rules for a workload do not cover the pods that are terminating after a scale-down or a deletion.
     let is_leaving = pod.metadata.deletion_timestamp.is_some();
-    if !is_leaving && (pod::is_well(pod) || Owner::of_pod(snapshot, pod).workload.is_some()) {
+    let is_well = || pod::is_well(pod) && crate::nfs::outage(snapshot, pod).is_none();
+    if !is_leaving && (is_well() || Owner::of_pod(snapshot, pod).workload.is_some()) {
         return Vec::new();
     }
     pod::findings(snapshot, pod)

@@ -10,7 +10,7 @@ pub(super) fn remove_directory(dir: &Path) -> Result<()> {
     // Detach loop devices before unmounting, while their backing files can still be found by their paths.
     corten_node_agent::volumes::csi::local::detach_below(dir)?;
     crate::host::detach::unmount_below(&[dir])?;
-    std::fs::remove_dir_all(dir).context("cannot remove the lab's folder")
+    corten_node_agent::tree::remove(dir).context("cannot remove the lab's folder")
 }
 
 #[cfg(test)]

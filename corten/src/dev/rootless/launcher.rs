@@ -293,7 +293,7 @@ fn remove_if_empty(dir: &Path) -> Result<()> {
         .read_dir()
         .is_ok_and(|mut entries| entries.next().is_none())
     {
-        remove_path(dir)?;
+        host::remove_or_empty_disk(dir)?;
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, 
     let _lock = lock(layout)?;
     let scratch = layout.releases_dir().join(".staging");
     // Remove any scratch directory that a killed run has left behind.
-    let _ = fs::remove_dir_all(&scratch);
+    let _ = crate::host::remove_path(&scratch);
     let checked = match &checks.sha256 {
         Some(expected) => checked_copy(file, expected, &scratch),
         None => Ok(file.to_owned()),
@@ -53,7 +53,7 @@ pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, 
     let staged = checked
         .and_then(|file| unpack(&file, &scratch.join("release"), checks.allow_unsigned))
         .and_then(|(version, dir)| install(layout, version, &dir, checks.allow_unsigned));
-    let _ = fs::remove_dir_all(&scratch);
+    let _ = crate::host::remove_path(&scratch);
     staged.with_context(|| format!("cannot stage {}", file.display()))
 }
 

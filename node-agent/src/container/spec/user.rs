@@ -26,6 +26,15 @@ pub struct ResolvedUser {
     pub in_passwd: bool,
 }
 
+impl ResolvedUser {
+    /// Adds supplementary `groups` that the pod's spec does not name.
+    pub fn add_groups(&mut self, groups: Vec<u32>) {
+        self.additional_gids.extend(groups);
+        self.additional_gids.sort_unstable();
+        self.additional_gids.dedup();
+    }
+}
+
 struct Account<'a> {
     name: &'a str,
     uid: u32,

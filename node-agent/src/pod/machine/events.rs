@@ -65,6 +65,9 @@ impl PodMachine {
             Event::Warning { reason, message } => {
                 self.report(EventKind::Warning, reason, message, None);
             }
+            Event::Normal { reason, message } => {
+                self.report(EventKind::Normal, reason, message, None);
+            }
             Event::VolumesReady if self.volumes == SetupState::Making => {
                 self.volumes = SetupState::Ready;
                 self.has_volumes = true;
@@ -84,11 +87,7 @@ impl PodMachine {
                 self.ips = ips;
             }
             Event::SandboxFailed { message } if self.sandbox == SetupState::Making => {
-                self.sandbox = SetupState::Absent {
-                    retry_at: now.mono + PART_RETRY,
-                };
-                let message = format!("Failed to create pod sandbox: {message}");
-                self.report(EventKind::Warning, "FailedCreatePodSandBox", message, None);
+                self.sandbox_failed(&message, now);
             }
             Event::SandboxGone { error: None } => self.sandbox = SetupState::Gone,
             Event::SandboxGone {
@@ -103,6 +102,14 @@ impl PodMachine {
             Event::VolumesReady | Event::SandboxReady { .. } | Event::SandboxFailed { .. } => {}
             other => self.take_container(other, now),
         }
+    }
+
+    fn sandbox_failed(&mut self, cause: &str, now: Now) {
+        self.sandbox = SetupState::Absent {
+            retry_at: now.mono + PART_RETRY,
+        };
+        let message = format!("Failed to create pod sandbox: {cause}");
+        self.report(EventKind::Warning, "FailedCreatePodSandBox", message, None);
     }
 
     fn over_attach_limit(&mut self, message: String, now: Now) {

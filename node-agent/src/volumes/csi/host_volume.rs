@@ -14,10 +14,10 @@ use crate::fs_calls;
 use crate::paths::{kubelet_pod_dir, volume_dir};
 use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::{PreparedVolume, VolumeRequest};
-use crate::volumes::{directory, host_path};
+use crate::volumes::{directory, host_path, nfs};
 
-/// The recorded result of [`prepare`] for a pod's volume, if it is from this boot and the volume's path or mount still
-/// exists.
+/// The result that [`write_record`] has recorded for a pod's volume, if it is from this boot and the volume's path or
+/// mount still exists.
 ///
 /// # Errors
 /// The file system at the volume's path does not answer.
@@ -25,12 +25,12 @@ pub(super) async fn prepared(
     request: &VolumeRequest,
     wanted: &Volume,
 ) -> io::Result<Option<PreparedVolume>> {
-    let recorded = read_json::<(String, PreparedVolume)>(&record(request, wanted)).ok();
-    let Some((_, prepared)) = recorded.filter(|(boot, _)| *boot == boot_id()) else {
+    let Some(prepared) = read_record(request, wanted) else {
         return Ok(None);
     };
     let path = &prepared.host_path;
-    let is_there = if path.starts_with(volume_dir(&request.pod_dir, "local-volume", "")) {
+    let is_of = |plugin| path.starts_with(volume_dir(&request.pod_dir, plugin, ""));
+    let is_there = if is_of("local-volume") || is_of(nfs::PLUGIN) {
         crate::host::mounts::is_mounted(path)
     } else {
         fs_calls::probe(path).await?;
@@ -51,7 +51,7 @@ pub(super) fn source_path(volume: &PersistentVolume) -> io::Result<PathBuf> {
 
 fn unsupported() -> io::Error {
     io::Error::other(
-        "only PersistentVolumes of the types csi, local and hostPath are supported; use a CSI driver",
+        "only PersistentVolumes of the types csi, nfs, local and hostPath are supported; use a CSI driver",
     )
 }
 
@@ -63,11 +63,22 @@ pub(super) fn prepare(
     volume: &PersistentVolume,
 ) -> io::Result<PreparedVolume> {
     let prepared = make(request, wanted, volume)?;
+    write_record(request, wanted, &prepared);
+    Ok(prepared)
+}
+
+/// Where a pod's claim that needs no CSI driver was set up in this boot. The volume may have been unmounted since.
+pub(super) fn read_record(request: &VolumeRequest, wanted: &Volume) -> Option<PreparedVolume> {
+    let (boot, prepared): (String, _) = read_json(&record(request, wanted)).ok()?;
+    (boot == boot_id()).then_some(prepared)
+}
+
+/// Records where a pod's claim that needs no CSI driver has been set up.
+pub(super) fn write_record(request: &VolumeRequest, wanted: &Volume, prepared: &PreparedVolume) {
     // A failure to write the record is ignored, because a full disk must not keep the pod from its data. Without the
     // record, a restarted agent asks the API server.
     let _ = std::fs::create_dir_all(directory(&request.pod_dir, ""))
-        .and_then(|()| write_json(&record(request, wanted), &(boot_id(), &prepared)));
-    Ok(prepared)
+        .and_then(|()| write_json(&record(request, wanted), &(boot_id(), prepared)));
 }
 
 fn record(request: &VolumeRequest, wanted: &Volume) -> PathBuf {

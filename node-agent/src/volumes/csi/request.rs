@@ -42,15 +42,12 @@ impl Source {
         volume: &PersistentVolume,
     ) -> Option<Self> {
         let csi = volume::csi(volume)?.clone();
-        // A claim that the pod names twice is published only once, so the mount is read-only only if all its uses are.
-        let mut uses =
-            pod_claims(&request.pod).filter(|(_, name)| Some(name) == claim.metadata.name.as_ref());
         Some(Self {
             name: volume::name(volume).to_owned(),
             claim: Some(Box::new(claim.clone())),
             size_bytes: volume::capacity(volume),
             block: volume::is_block(volume),
-            read_only: csi.read_only == Some(true) || uses.all(|(it, _)| is_read_only(it)),
+            read_only: csi.read_only == Some(true) || is_only_read(&request.pod, claim),
             access_modes: volume::access_modes(volume).to_vec(),
             mount_options: volume
                 .spec
@@ -186,7 +183,9 @@ impl Source {
         driver: &CSIDriverSpec,
         capabilities: &[Capability],
     ) -> bool {
+        // A volume of the built-in local driver is on one node, whatever its access modes are.
         let single_node = self.claim.is_none()
+            || self.csi.driver == local::DRIVER
             || self
                 .access_modes
                 .iter()
@@ -215,6 +214,13 @@ pub(super) fn is_read_only(wanted: &Volume) -> bool {
         .persistent_volume_claim
         .as_ref()
         .is_some_and(|it| it.read_only == Some(true))
+}
+
+/// Whether all uses of `claim` by `pod` are read-only. A claim that a pod names twice is mounted only once.
+pub(super) fn is_only_read(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    pod_claims(pod)
+        .filter(|(_, name)| Some(name) == claim.metadata.name.as_ref())
+        .all(|(wanted, _)| is_read_only(wanted))
 }
 
 /// Checks that the containers use the volume `name` in `volumeMounts` if it is a file system, and in `volumeDevices` if

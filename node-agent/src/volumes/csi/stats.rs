@@ -1,4 +1,5 @@
-//! The metrics `kubelet_volume_stats_*`. Drivers are asked when a pod's volumes are refreshed, never during a scrape.
+//! The metrics `kubelet_volume_stats_*`. Drivers and NFS servers are asked when a pod's volumes are refreshed, never
+//! during a scrape.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -6,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::storage::pod_claims;
 use corten_base::admin::Registry;
 use corten_client::ObjectName;
 use corten_proto::plugins::csi::node_service_capability::rpc::Type as Capability;
@@ -16,10 +18,13 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
+use rustix::fs::StatVfs;
 
-use super::Storage;
 use super::records::{Record, VolumeDir};
+use super::{Storage, host_volume};
+use crate::host::mounts;
 use crate::traits::VolumeRequest;
+use crate::volumes::nfs;
 
 /// The time limit for a `NodeGetVolumeStats` call. It is short, because a slow answer would delay the start of the pod.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,13 +71,20 @@ const GAUGES: [Gauge; 6] = [
     ),
 ];
 
-/// The claim and the latest usage of each mounted CSI volume, by the path of the pod's volume directory.
+/// The claim and the latest usage of each mounted volume, by the path of the pod's volume directory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stats(Arc<Mutex<HashMap<PathBuf, Sample>>>);
 
 impl Stats {
     pub(super) fn forget(&self, dir: &VolumeDir) {
         self.0.lock().remove(&dir.path);
+    }
+
+    /// Forgets the NFS volumes of the pod `uid` that are no longer mounted.
+    pub(super) fn forget_shares(&self, uid: &str) {
+        let is_of_pod = |path: &PathBuf| path.iter().any(|part| part == uid);
+        let mut samples = self.0.lock();
+        samples.retain(|path, _| !is_of_pod(path) || mounts::is_mounted(path));
     }
 }
 
@@ -108,6 +120,51 @@ impl Storage {
             .lock()
             .insert(dir.path.clone(), (claim, response.into_inner().usage));
     }
+
+    /// Asks the servers of a pod's NFS PersistentVolumes for their usage, and stores the results for the metrics. As with
+    /// the kubelet, the figures describe the whole exported file system.
+    pub(super) async fn measure_shares(&self, request: &VolumeRequest) {
+        for (wanted, claim) in pod_claims(&request.pod) {
+            let path = host_volume::read_record(request, wanted).map(|it| it.host_path);
+            let Some(path) = path.filter(|path| nfs::is_volume(&request.pod_dir, path)) else {
+                continue;
+            };
+            let measured = nfs::usage(&path).await;
+            let claim = ObjectName::new(&request.pod_ref.namespace, &claim);
+            // The mount is checked under the lock, so that no sample can be added after the pod's teardown.
+            let mut samples = self.stats.0.lock();
+            match measured {
+                Ok(found) if mounts::is_mounted(&path) => {
+                    samples.insert(path, (claim, usage_of(&found)))
+                }
+                _ => samples.remove(&path),
+            };
+        }
+    }
+}
+
+/// The bytes and inodes of a file system, computed as in upstream's `pkg/volume/util/fs/fs.go`.
+fn usage_of(found: &StatVfs) -> Vec<VolumeUsage> {
+    let of = |unit: Unit, size: u64, total: u64, free: u64, available: u64| {
+        let amount = |count: u64| i64::try_from(count.saturating_mul(size)).unwrap_or(i64::MAX);
+        VolumeUsage {
+            unit: unit.into(),
+            total: amount(total),
+            available: amount(available),
+            used: amount(total.saturating_sub(free)),
+        }
+    };
+    let size = found.f_bsize;
+    vec![
+        of(
+            Unit::Bytes,
+            size,
+            found.f_blocks,
+            found.f_bfree,
+            found.f_bavail,
+        ),
+        of(Unit::Inodes, 1, found.f_files, found.f_ffree, found.f_ffree),
+    ]
 }
 
 impl Collector for Stats {

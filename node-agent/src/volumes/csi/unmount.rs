@@ -29,6 +29,7 @@ impl VolumeDir {
 impl Storage {
     /// Unmounts all CSI volumes of the pod `uid`. If one volume fails, the rest are still unmounted.
     pub(crate) async fn teardown(&self, uid: &str) -> Result<(), SetupError> {
+        self.stats.forget_shares(uid);
         let mut result = Ok(());
         for dir in self.layout.of_pod(uid) {
             result = result.and(Box::pin(self.unpublish(dir)).await);

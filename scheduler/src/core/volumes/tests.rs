@@ -115,7 +115,8 @@ fn a_claim_that_is_not_provisioned_holds_no_space() {
     let source = json!({"kind": "PersistentVolumeClaim", "name": "missing"});
     for (part, field, value, holds) in [
         ("spec", "volumeMode", json!("Filesystem"), true),
-        ("spec", "accessModes", json!(["ReadWriteMany"]), false),
+        ("spec", "accessModes", json!(["ReadWriteMany"]), true),
+        ("spec", "volumeAttributesClassName", json!("fast"), false),
         ("spec", "volumeName", json!("missing"), false),
         ("spec", "dataSourceRef", source, false),
         (

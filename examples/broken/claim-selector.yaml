@@ -1,4 +1,4 @@
-# A local disk cannot be shared between nodes.
+# A claim with a selector gets no new volume, and no existing volume has this label.
 #
 # ask: deployment/web
 # cause: UnsupportedClaim
@@ -6,7 +6,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: data}
 spec:
-  accessModes: [ReadWriteMany]
+  accessModes: [ReadWriteOnce]
+  selector: {matchLabels: {disk: fast}}
   resources: {requests: {storage: 32Mi}}
 ---
 apiVersion: apps/v1
