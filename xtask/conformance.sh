@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # `make conformance`: FOCUS and SKIP are regular expressions of names, CONTENT is protobuf or json, PROCS tests run at the same
 # time, LOOK=1 leaves the table as it is. LABELS is a Ginkgo label filter. PROFILE=dev takes the tests' build
-# in place of an optimized one. ROOTLESS=1 tests `corten up --rootless` in place of a lab. Other flags go through ARGS.
+# in place of an optimized one. ROOTLESS=1 tests `corten up --rootless` in place of a lab.
+# NAT=1 puts the only worker behind NAT. Other flags go through ARGS.
 . "$(dirname "$0")/setup/env.sh"
 if [ "${PROFILE:-}" != dev ]; then
     build_optimized dist corten
@@ -14,4 +15,4 @@ read -ra args <<<"${ARGS:-}"
 exec "$CARGO_TARGET_DIR/debug/conformance" --programs "$CORTEN_CACHE/conformance" --project "$CORTEN_ROOT" \
     --labels "${LABELS-Conformance}" \
     --focus "${FOCUS:-}" --skip "${SKIP:-}" --content "${CONTENT:-protobuf}" --procs "${PROCS:-4}" ${LOOK:+--look} \
-    ${ROOTLESS:+--rootless} "${args[@]}"
+    ${ROOTLESS:+--rootless} ${NAT:+--nat} "${args[@]}"

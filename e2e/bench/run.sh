@@ -59,6 +59,7 @@ case "$suite" in
         bin="$bin/kubernetes-server" compare "${args[@]}" ;;
     top) $tools metrics-server; build corten-{store,apiserver}; compare "${@:2}" ;;
     network) xtask/setup/packages.sh network; $tools traefik coredns; build corten corten-proxy; compare "${args[@]}" ;;
+    tunnel) build corten corten-{store,apiserver}; "$BUILT/corten-bench" tunnel --ours "$BUILT" "${@:2}" ;;
     storage)
         $tools kube-controller-manager local-path-provisioner
         build corten corten-{store,apiserver,controllers}
@@ -69,5 +70,5 @@ case "$suite" in
         [ -n "${CLIENT:-}" ] || build cortenctl
         e2e/bench/test-clusters.sh "${CLIENT:-$BUILT/cortenctl}" "${args[@]}" ;;
     plots) cargo run -q --locked -p corten-bench -- plot "${@:2}" docs/plots/*.tsv ;;
-    *) echo "SUITE is one of: machine why node kubelet store volume api crds history scheduler cluster top network storage test-clusters plots" >&2; exit 2 ;;
+    *) echo "SUITE is one of: machine why node kubelet store volume api crds history scheduler cluster top network tunnel storage test-clusters plots" >&2; exit 2 ;;
 esac

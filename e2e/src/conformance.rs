@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, step};
 
 mod hosts;
 mod images;
+mod nat;
 mod notes;
 mod pages;
 mod record;
@@ -86,6 +87,10 @@ pub struct Options {
     /// their own.
     #[arg(long, conflicts_with_all = ["members", "nodes", "ip_family", "zones"])]
     rootless: bool,
+    /// Test a lab whose only worker is behind NAT. Without `--focus`, only the tests of logs, exec, port-forward, proxy,
+    /// webhooks and aggregation run. The results are printed, and not recorded.
+    #[arg(long, conflicts_with_all = ["rootless", "members", "nodes", "zones", "resume"])]
+    nat: bool,
     /// The number of store members in the lab, each with an API server.
     #[arg(long, default_value_t = 1)]
     members: u8,
@@ -215,7 +220,11 @@ fn run_in_lab(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
         nodes: options.nodes,
         segments: 1,
     };
+    let shape = if options.nat { nat::SHAPE } else { shape };
     let cluster = Cluster::prepare_stack(&options.lab, shape, options.ip_family)?;
+    if options.nat {
+        cluster.lab().masquerade(nat::WORKER)?;
+    }
     let _namespaces = hosts::MountNamespaces::create(cluster.lab())?;
     let mirror = cluster.registry().url();
     cluster.lab().add_registry(images::UPSTREAM, &mirror)?;
@@ -241,6 +250,11 @@ fn run_in_lab(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
         home: cluster.dir(),
         nodes: options.nodes,
     };
+    if options.nat {
+        nat::taint_server(&cluster)?;
+        run_parts(options, &Target { nodes: 1, ..target }, tests, |_| Ok(()))?;
+        return nat::check_dials(&cluster);
+    }
     run_parts(options, &target, tests, |outcomes| {
         save(options, commit, tests, outcomes)
     })
@@ -371,7 +385,11 @@ fn dry_run(options: &Options) -> Result<Tests> {
 
 /// The Ginkgo flags for the options `--focus` and `--skip`.
 fn name_filters(options: &Options) -> Vec<String> {
-    [("focus", &options.focus), ("skip", &options.skip)]
+    let focus = match options.focus.as_str() {
+        "" if options.nat => nat::FOCUS,
+        given => given,
+    };
+    [("focus", focus), ("skip", &options.skip)]
         .into_iter()
         .filter(|(_, expression)| !expression.is_empty())
         .map(|(flag, expression)| format!("--ginkgo.{flag}={expression}"))

@@ -3,7 +3,7 @@
 //! | what | file |
 //! |---|---|
 //! | rendering and refused values, without a cluster | `values` |
-//! | install, join, test, upgrade, rollback, uninstall (`make e2e SUITE=chart`) | `lifecycle` |
+//! | install, join, test, upgrade, rollback, uninstall, tunnels (`make e2e SUITE=chart`) | `lifecycle` |
 //! | the runbook: scaling, a bad image, a new address, reinstalling, restoring (`make e2e SUITE=chart`) | `runbook` |
 
 mod lifecycle;

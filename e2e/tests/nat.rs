@@ -52,16 +52,21 @@ fn deploy(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.shows(&["logs", "host"], &["serving 1"])
 }
 
-#[test]
-fn logs_exec_proxy_metrics_and_extensions_work_behind_nat() {
+/// Starts a lab with the server h1, and with the worker h2 behind NAT.
+fn start_behind_nat(name: &str) -> Result<Cluster> {
     let shape = Shape {
         members: 1,
         nodes: 2,
         segments: 2,
     };
-    let cluster = Cluster::prepare("nat", shape).expect("a lab");
-    cluster.lab().masquerade("h2").expect("NAT");
-    let cluster = cluster.run().expect("a cluster");
+    let cluster = Cluster::prepare(name, shape)?;
+    cluster.lab().masquerade("h2")?;
+    cluster.run()
+}
+
+#[test]
+fn logs_exec_proxy_metrics_and_extensions_work_behind_nat() {
+    let cluster = start_behind_nat("nat").expect("a cluster");
     behind_nat(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
@@ -183,6 +188,21 @@ fn expect_failures(sessions: [Background; 3], cause: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "waits for a roll-out: make e2e SUITE=nat"]
+fn a_worker_behind_nat_takes_a_configuration_and_reports_its_health() -> Result<()> {
+    let cluster = start_behind_nat("natconf")?;
+    cluster.corten("h1", &["config", "set", "roles.node-agent.max_pods=77"])?;
+    let capacity = ["get", "node", "h2", "-o=jsonpath={.status.capacity.pods}"];
+    cluster.shows(&capacity, &["77"])?;
+    eventually("both hosts are healthy", || {
+        has(&cluster.corten("h1", &["status"])?, &["h2"])
+    })?;
+    let bundle = cluster.dir().join("bundle.tar.zst");
+    let arguments = ["debug", "bundle", "--output", &bundle.to_string_lossy()];
+    cluster.corten("h2", &arguments).map(drop)
+}
+
+#[test]
 #[ignore = "four hosts, and waits for timeouts: make e2e SUITE=nat"]
 fn tunnels_follow_firewalls_restarts_and_partitions() {
     let cluster = Cluster::install("natlong", 3, 1, &[]).expect("a cluster");
@@ -226,13 +246,6 @@ fn faults(cluster: &Cluster) -> Result<()> {
     cluster.lab().kill_host("h3", Some(Role::Apiserver))?;
     cluster.lab().start_host("h3", Some(Role::Apiserver))?;
     eventually("h3 serves the logs", || logs(2))?;
-
-    step("a change of the configuration reaches the node");
-    cluster.corten("h1", &["config", "set", "roles.node-agent.max_pods=77"])?;
-    cluster.shows(
-        &["get", "node", "h4", "-o=jsonpath={.status.capacity.pods}"],
-        &["77"],
-    )?;
 
     partitions(cluster)
 }

@@ -23,7 +23,7 @@ use super::{ADDRESS_TYPES, Connection, Dialer, Node, TunnelUse, direct};
 const HEAD_START: Duration = Duration::from_millis(300);
 /// How long after the start of a probe a connection still waits for its result. Together with `HEAD_START` it stays
 /// below the 2 s that a scrape of metrics and the first attempt at a webhook have.
-const PROBE_PATIENCE: Duration = Duration::from_millis(700);
+const PROBE_WAIT: Duration = Duration::from_millis(700);
 /// The time limit for a probe's TCP handshake. It covers one lost packet, and does not depend on the node's load.
 const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for each of a probe's two steps: the direct TLS handshake, and the check of the tunnel.
@@ -196,9 +196,9 @@ impl Dialer {
 
     /// The route to `node`, or `None` if it is not known. Starts a probe if the last result is too old for `certainty`.
     async fn route(self: &Arc<Self>, node: &Node, certainty: Certainty) -> Option<Route> {
-        let (age_max, patience) = match certainty {
-            Certainty::LastKnown => (PROBE_AGE_MAX, PROBE_PATIENCE),
-            Certainty::Likely => (PROBE_AGE_MIN, PROBE_PATIENCE),
+        let (age_max, wait_max) = match certainty {
+            Certainty::LastKnown => (PROBE_AGE_MAX, PROBE_WAIT),
+            Certainty::Likely => (PROBE_AGE_MIN, PROBE_WAIT),
             Certainty::Proven => (PROBE_AGE_MIN, TUNNEL_TIMEOUT),
         };
         let known = self.tunnels.known(&node.name);
@@ -222,7 +222,7 @@ impl Dialer {
         let finished = self
             .tunnels
             .wait_until(&node.name, |known| !known.is_probing);
-        timeout_at(started + patience, finished).await.ok()?.route
+        timeout_at(started + wait_max, finished).await.ok()?.route
     }
 
     async fn probe(self: Arc<Self>, node: Node) {

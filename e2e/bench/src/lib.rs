@@ -8,7 +8,8 @@
 //! ```text
 //! cluster                  the whole control plane, with simulated nodes
 //! scheduler, storage, top  suites that need a control plane
-//! crds, network, nodes     two more suites, and Nodes that are data only
+//! crds, network            two more suites; `network` also has the suite of the tunnels
+//! nodes                    a control plane with Nodes that are data only
 //! api, store               the suites of the API server and the store
 //! harness                  server processes, statistics, reports and plots
 //! ```

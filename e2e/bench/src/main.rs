@@ -21,6 +21,8 @@ enum Command {
     Top(corten_bench::top::Args),
     /// Compare Corten's ingress, network policies, load-balancer addresses and DNS with other implementations.
     Network(network::Args),
+    /// Compare transfers through a node's tunnel with direct ones, and measure the memory of tunnels.
+    Tunnel(network::tunnel::Args),
     /// Compare persistent volumes with upstream's binder, local-path-provisioner and a plain directory.
     Storage(corten_bench::storage::Args),
     /// Measure the store's write latency while many GiB are loaded, compacted and snapshotted.
@@ -44,6 +46,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Scheduler(args) => corten_bench::scheduler::run(&args).await,
         Command::Top(args) => corten_bench::top::run(&args).await,
         Command::Network(args) => network::run(&args).await,
+        Command::Tunnel(args) => network::tunnel::run(&args).await,
         Command::Storage(args) => corten_bench::storage::run(&args).await,
         Command::Volume(args) => store::volume::run(&args).await,
         Command::Load(args) => store::load::run(&args).await,

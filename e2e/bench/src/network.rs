@@ -9,6 +9,7 @@ mod ingress;
 pub mod lab;
 mod pods;
 mod policy;
+pub mod tunnel;
 
 use std::path::PathBuf;
 

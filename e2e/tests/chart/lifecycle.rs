@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::step;
+use corten_e2e::wait::{self, has};
 
 use super::release::{Release, eventually};
 
@@ -46,6 +47,44 @@ fn with_claims_and_a_load_balancer_the_cluster_survives_a_reinstallation() {
         release.uninstall("secret/a-pki secret/a-state")?;
         release.install(defaults)?;
         release.scale_web(2)
+    });
+}
+
+#[test]
+#[ignore = "another lab: make e2e SUITE=chart"]
+fn logs_exec_webhooks_and_aggregated_apis_reach_a_node_that_takes_no_connections() {
+    Release::test("chartnat", "helm-4", |release| {
+        release.cluster.on("h2", &["nft", crate::nat::FIREWALL])?;
+        release.install("--set store.replicas=1")?;
+        release.join_and_deploy()?;
+        let manifest = crate::admission::extensions(&release.cluster)?;
+        std::fs::write(release.cluster.dir().join("tea.json"), manifest)?;
+        release.hosted("apply -f tea.json")?;
+        let reaches_node = || {
+            has(&release.hosted("logs deployment/web")?, &["serving 1"])?;
+            has(
+                &release.hosted("exec deployment/web -- echo hello")?,
+                &["hello"],
+            )?;
+            has(&release.hosted("top node h2")?, &["Mi"])?;
+            has(
+                &release.hosted("get cups -o name")?,
+                &["cup.tea.example.org/"],
+            )?;
+            let denied = release.hosted("create quota q --dry-run=server").err();
+            has(&format!("{denied:?}"), &["denied the request: no tea"])
+        };
+        wait::eventually("the node is reached", reaches_node)?;
+
+        step(
+            "both API servers have a tunnel through the one address, also after they are replaced",
+        );
+        release.management("rollout restart deployment/a-apiserver")?;
+        release.management("rollout status deployment/a-apiserver --timeout=300s")?;
+        // The Service picks an API server at random, so eight rounds in a row all but certainly use both.
+        wait::eventually("each API server reaches the node", || {
+            (0..8).try_for_each(|_| reaches_node())
+        })
     });
 }
 

@@ -34,7 +34,7 @@ const AGGREGATION_STREAMS_MAX: usize = 512;
 /// The largest size in bytes of the headers of a node's answer.
 const HEADER_BYTES_MAX: u32 = 8 << 10;
 
-/// What a stream is for. Each purpose has its own limit, so that users' streams cannot crowd out webhooks.
+/// What a stream is for. Each purpose has its own limit, so that users' streams cannot use up those of webhooks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
     /// A request to the node agent.

@@ -32,12 +32,30 @@ pub struct Entered(File);
 impl Lab {
     /// Starts a lab with the `corten` in `binaries`, and waits for its nodes. `name` has at most 8 letters.
     pub fn start(binaries: &Path, name: &'static str, nodes: u8) -> Result<Self> {
+        Self::start_routed(binaries, name, nodes, 1)
+    }
+
+    /// Like [`Lab::start`], but spreads the hosts over `segments` network segments with a router between them.
+    pub fn start_routed(
+        binaries: &Path,
+        name: &'static str,
+        nodes: u8,
+        segments: u8,
+    ) -> Result<Self> {
         let corten = binaries.join("corten");
         let lab = Self { corten, name };
         if lab.dir().exists() {
             lab.run(&["delete"])?;
         }
-        lab.run(&["start", "--members", "1", "--nodes", &nodes.to_string()])?;
+        lab.run(&[
+            "start",
+            "--members",
+            "1",
+            "--nodes",
+            &nodes.to_string(),
+            "--segments",
+            &segments.to_string(),
+        ])?;
         // A lab installs only the `corten` launcher. A package also has the proxy's own, smaller binary, so that binary
         // is installed here if it exists.
         let proxy = binaries.join("corten-proxy");
