@@ -50,6 +50,7 @@ install_for() {
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
         *" nfs::"*::*) xtask/setup/guest.sh ;;
         *" guest::"*) xtask/setup/guest.sh ;;
+        *" wireguard::"* | *::encryption::tests::device::*) xtask/setup/guest.sh; xtask/setup/packages.sh capture ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
         *" ingress::tests::peers::"*) xtask/setup/packages.sh network; $tools oauth2-proxy ;;
         *" gateway::"*) $tools gateway-{conformance,echo} coredns ;;

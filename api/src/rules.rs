@@ -47,6 +47,7 @@ pub mod storage;
 pub mod sysctls;
 pub mod taint;
 pub mod template;
+pub mod wireguard;
 
 pub use metadata::MetaExt;
 pub use states::{ClaimPhase, ConditionStatus, PodPhase, TaintEffect, VolumePhase};

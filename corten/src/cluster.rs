@@ -270,6 +270,8 @@ impl HostSettings {
             tls_cert: Some(files.cert),
             tls_key: Some(files.key),
             cluster_cidr: Some(self.networks.pods),
+            service_cidr: Some(self.networks.services),
+            encryption: self.networks.encryption,
             cni: !self.networks.plugin.is_built_in(),
             cni_conf_dir: self.root.join(CNI_CONF_DIR),
             cni_bin_dirs: vec![self.root.join("opt/cni/bin"), "/usr/lib/cni".into()],

@@ -50,3 +50,4 @@ mod upgrade;
 mod vm;
 mod websockets;
 mod why;
+mod wireguard;

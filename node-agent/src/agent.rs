@@ -57,7 +57,6 @@ pub struct Agent {
     node_reporter: NodeReporter,
     evictor: Evictor,
     node: watch::Receiver<Option<Arc<Node>>>,
-    routes: Option<crate::network::RouteReconciler>,
     collector: Option<Arc<crate::images::Collector>>,
     server: AgentServer,
     admin: AdminServer,
@@ -76,7 +75,6 @@ impl Agent {
                 node_reporter,
                 evictor,
                 node,
-                routes,
                 collector,
                 server,
                 admin,
@@ -113,9 +111,6 @@ impl Agent {
                     shutdown.clone(),
                 ),
             );
-            if let Some(routes) = routes {
-                tasks::spawn("routes", TaskKind::Background, routes.run(shutdown.clone()));
-            }
             if let Some(collector) = collector {
                 let run = collector.run(shutdown.clone());
                 tasks::spawn("image-collection", TaskKind::Background, run);

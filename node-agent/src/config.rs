@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use corten_api::rules::ip::PerFamily;
+use corten_api::rules::wireguard;
 use corten_base::command::{in_path, packaged};
 use corten_base::telemetry::TelemetryConfig;
 use corten_client::ClientConfig;
@@ -93,10 +94,19 @@ pub struct Config {
     /// `open_firewall` and `probe_firewall` have no effect.
     pub cni: bool,
     /// The MTU of pod interfaces, in bytes. If unset, it is the MTU of the node's link, less the headers of VXLAN.
+    /// With encryption, it is at most the MTU of that link less the headers of WireGuard.
     pub pod_mtu: Option<u32>,
     /// How the built-in network reaches pods on other hosts: `auto`, `vxlan` or `direct`. It must be the same on all
     /// nodes. Networks that check source addresses, as in most clouds, need `vxlan`.
     pub overlay: Overlay,
+    /// `wireguard` to encrypt the pod traffic between nodes, or else `none`. It follows `networks.encryption` of the
+    /// cluster's configuration.
+    pub encryption: Encryption,
+    /// The UDP port of this node's WireGuard device. Other nodes read it from the Node, so it may differ between nodes.
+    pub wireguard_port: std::num::NonZeroU16,
+    /// The address range of all Services, one CIDR per IP family. With encryption, packets for it that the proxy has not
+    /// translated do not leave the host.
+    pub service_cidr: Option<PerFamily<ipnet::IpNet>>,
     /// Whether the agent adds rules that let pod traffic through to host firewalls that drop packets by default.
     pub open_firewall: bool,
     /// Whether the agent tests the host's firewalls with a UDP packet to port 9 within the pod network. The node is not
@@ -230,7 +240,26 @@ pub enum Overlay {
     Direct,
 }
 
+/// How the built-in pod network protects the traffic between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Encryption {
+    /// Pod traffic is not encrypted.
+    #[default]
+    None,
+    /// Pod traffic between nodes is encrypted with WireGuard, and unencrypted pod traffic is dropped.
+    Wireguard,
+}
+
+impl Encryption {
+    /// Whether pod traffic is left unencrypted.
+    pub fn is_none(&self) -> bool {
+        *self == Self::None
+    }
+}
+
 impl Default for Config {
+    #[expect(clippy::too_many_lines, reason = "one line for each setting")]
     fn default() -> Self {
         Self {
             node_name: String::new(),
@@ -263,6 +292,9 @@ impl Default for Config {
             cluster_cidr: None,
             pod_mtu: None,
             overlay: Overlay::Auto,
+            encryption: Encryption::None,
+            wireguard_port: std::num::NonZeroU16::new(wireguard::DEFAULT_PORT).expect("not zero"),
+            service_cidr: None,
             open_firewall: true,
             probe_firewall: true,
             cni: false,

@@ -8,15 +8,19 @@
 //!                                                                      └── vxlan    (peer on another segment)
 //! ```
 //!
+//! With [`encryption`], a WireGuard device takes the place of both.
+//!
 //! Invariant: an address belongs to one sandbox until the sandbox's teardown. Each allocation is written to disk before
 //! the address is used, so a restarted agent never allocates an address twice.
 
 pub mod cni;
+pub mod encryption;
 mod faults;
 pub mod firewall;
 mod hostports;
 mod ipam;
 mod links;
+pub mod mtu;
 mod repair;
 mod routes;
 mod sysctl;
@@ -131,6 +135,7 @@ impl BridgeNetwork {
             link::delete(&bridge)?;
             // The VXLAN device has to go, because Flannel's tunnel uses the same VXLAN ID and UDP port.
             link::delete(VXLAN)?;
+            encryption::remove()?;
             let mut routes = corten_net::route::destinations()?.into_iter();
             Ok(routes.try_for_each(|destination| {
                 if pods.iter().any(|cidr| cidr.contains(&destination)) {
@@ -457,26 +462,6 @@ async fn forget_connections(ips: Vec<IpAddr>) {
     if let Err(error) = netlink(move || Ok(conntrack::delete(&is_pods)?)).await {
         tracing::warn!(%error, "cannot delete a pod's conntrack entries");
     }
-}
-
-/// The MTU for pods in bytes: that of the link with the node's address, less the headers of VXLAN.
-///
-/// The file `saved` keeps the link's MTU for the next boot, because a VPN may come up after the agent.
-pub fn pod_mtu(node_ip: IpAddr, has_ipv6_pods: bool, saved: &std::path::Path) -> u32 {
-    let own = corten_net::address::list()
-        .into_iter()
-        .flatten()
-        .find(|it| it.address.addr() == node_ip && it.link != "lo");
-    let uplink = own
-        .and_then(|it| link::mtu(&it.link).ok())
-        .inspect(|it| drop(std::fs::write(saved, it.to_string())))
-        .or_else(|| std::fs::read_to_string(saved).ok()?.parse().ok())
-        .unwrap_or(1500);
-    // With an MTU below 1280 bytes the kernel turns IPv6 off on the interface. If the MTU has to be raised to this
-    // minimum, the tunnel's packets are fragmented.
-    uplink
-        .saturating_sub(Family::of(node_ip).choose(50, 70))
-        .max(if has_ipv6_pods { 1280 } else { 576 })
 }
 
 /// The bridge's own address: the first of the pod CIDR.

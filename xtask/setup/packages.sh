@@ -99,6 +99,7 @@ for group in "$@"; do
             fi
             need_debian "${qemu[@]}" arch-test mmdebstrap openssh-client ;;
         network) need haproxy ;;
+        capture) need tcpdump; need wg wireguard-tools; need ping iputils-ping iputils ;;
         ecosystem) need redis-cli redis-tools redis ;;
         node) need conmon ;;
         python)

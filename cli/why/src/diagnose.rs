@@ -266,8 +266,9 @@ fn by_kind(
         .or_else(|| Some(of_pod_group(snapshot, &*get(snapshot, object)?)))
         .or_else(|| {
             let node = get(snapshot, object)?;
+            let of_others = crate::wireguard::reported_by_others(snapshot, &node);
             let shared = crate::node::shares_address(snapshot, &node);
-            Some([of_node(snapshot, &node), shared].concat())
+            Some([of_node(snapshot, &node), of_others, shared].concat())
         })
         .or_else(|| Some(autoscaler::findings(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_api_service(&*get(snapshot, object)?)))

@@ -22,6 +22,7 @@
 //! nfs                       a share that cannot be mounted, or has stopped working
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
 //! cloud                     what a cloud controller manager has not done
+//! wireguard                 why encrypted pod traffic does not pass between two nodes
 //! host                      what a host's daemon reports about its disks, clock and keys
 //! tunnel                    what a node's agent reports about its tunnels to the API servers
 //! snapshot                  what has been read, and what is missing
@@ -64,6 +65,7 @@ mod snapshot;
 mod tests;
 mod text;
 mod tunnel;
+mod wireguard;
 mod workload;
 
 pub use change::LastChange;

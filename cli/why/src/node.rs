@@ -79,7 +79,8 @@ fn of_conditions(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
     };
     let mut found = Vec::new();
     if ready.status != ConditionStatus::True {
-        let cause = disk(&object, ready).unwrap_or_else(|| {
+        let known = disk(&object, ready).or_else(|| crate::wireguard::failure(node));
+        let cause = known.unwrap_or_else(|| {
             Cause::new(
                 Reason::NodeNotReady,
                 &object,

@@ -65,6 +65,8 @@ pub enum Reason {
     DiskPressure,
     /// A PodDisruptionBudget allows no disruption, so a pod cannot be evicted from a cordoned node.
     DisruptionBudget,
+    /// Encryption of pod traffic is being turned on, and a node still accepts unencrypted pod traffic.
+    EncryptionNotEnforced,
     /// A pod has failed because its node rejected or stopped it, other than by an eviction.
     EndedByNode,
     /// A node has evicted a pod, for example because the node is short of a resource or the pod exceeded a limit on
@@ -253,6 +255,8 @@ pub enum Reason {
     /// A pod cannot be scheduled, because its own pod anti-affinity or that of other pods rules out the nodes where it
     /// could run.
     PodAntiAffinity,
+    /// Other nodes do not route a node's pod CIDR, because it overlaps another node's or lies outside the pod network.
+    PodCIDRRefused,
     /// The nodes have room for some pods of a PodGroup, but not for all that must start together.
     PodGroupDoesNotFit,
     /// A PodGroup that is being deleted remains, because pods still use it.
@@ -401,6 +405,14 @@ pub enum Reason {
     WebhookDenied,
     /// A workload's pods cannot be created, because the API server's call to an admission webhook fails.
     WebhookUnreachable,
+    /// A node cannot set up WireGuard, for example because its kernel lacks the module or the UDP port is taken.
+    WireGuardFailed,
+    /// A node publishes a WireGuard key that belongs to another node, so no pod traffic is exchanged with it.
+    WireGuardKeyForeign,
+    /// A node publishes no WireGuard key, so the nodes that encrypt their pod traffic exchange none with it.
+    WireGuardKeyMissing,
+    /// Two nodes complete no WireGuard handshake. A firewall drops their packets, or both are behind NAT.
+    WireGuardUnreachable,
     /// A container's image is not built for the architecture of its node.
     WrongArchitecture,
     /// A ready pod of a Service refuses connections on the Service's `targetPort`. Nothing listens on that port, or the

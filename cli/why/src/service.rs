@@ -168,6 +168,13 @@ impl Subject<'_> {
             "does not answer on every node",
             self.local_policy(&ready),
         ));
+        if let Some(client) = self.access.client.and_then(Client::node) {
+            found.extend(under(
+                &self.object,
+                format!("has pods that cannot be reached from {client}"),
+                crate::wireguard::between(self.snapshot, client, &ready),
+            ));
+        }
         Some(found)
     }
 

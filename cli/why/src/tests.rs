@@ -154,6 +154,11 @@ fn check(table: &str) {
 }
 
 #[test]
+fn nodes_without_encrypted_traffic_are_named() {
+    check(include_str!("tests/wireguard.yaml"));
+}
+
+#[test]
 fn causes_are_told_apart() {
     check(include_str!("tests/causes.yaml"));
 }

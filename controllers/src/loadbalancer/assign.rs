@@ -31,8 +31,8 @@ const NODES_MAX: usize = 100;
 /// The limit also applies to the ports times the addresses of one IP family, because each address in the status lists
 /// all ports. This is how many ports with one endpoint each the proxy can have rules for.
 const PORTS_MAX: usize = 12_000;
-/// The UDP port of the pod network's tunnels.
-const VXLAN_PORT: i32 = 8472;
+/// The UDP ports of the pod network's tunnels: WireGuard's and VXLAN's.
+const TUNNEL_PORTS: [i32; 2] = [corten_api::rules::wireguard::DEFAULT_PORT as i32, 8472];
 
 /// The fields of a Node that the load balancer controller uses.
 #[derive(PartialEq, Eq)]
@@ -302,7 +302,8 @@ impl<'a> Assigner<'a> {
 
     fn user_of(&self, port: &Port, request: &Request) -> Option<String> {
         let tcp = u16::try_from(port.0).ok().filter(|_| port.1 == "TCP");
-        if tcp.is_some_and(node::is_reserved_port) || (port.0 == VXLAN_PORT && port.1 == "UDP") {
+        let is_tunnel = port.1 == "UDP" && TUNNEL_PORTS.contains(&port.0);
+        if tcp.is_some_and(node::is_reserved_port) || is_tunnel {
             return Some("the hosts themselves".to_owned());
         }
         // The node port range is a setting of the API server, so a port granted to a load balancer can also be

@@ -249,6 +249,9 @@ impl Cluster {
         if next.networks.plugin != self.document.networks.plugin {
             println!("restarts every pod, because the network plugin changes");
         }
+        if next.networks.encryption.is_none() && !self.document.networks.encryption.is_none() {
+            println!("warning: pod traffic between nodes will no longer be encrypted");
+        }
         Ok(())
     }
 
@@ -273,7 +276,11 @@ impl Cluster {
             println!("the change has begun; see `corten config status --wait`");
             return Ok(());
         }
-        progress::follow(client, &id).await
+        progress::follow(client, &id).await?;
+        if self.document.networks.encryption.is_none() && !next.networks.encryption.is_none() {
+            progress::wait_for_encryption(client).await;
+        }
+        Ok(())
     }
 }
 

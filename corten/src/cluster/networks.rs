@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use corten_api::rules::ip::{Family, PerFamily, nth, size};
+use corten_node_agent::config::Encryption;
 use corten_proxy::Part;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,11 @@ pub struct Networks {
     // The default is not written to the file, so that older releases can read it.
     #[serde(skip_serializing_if = "Plugin::is_built_in")]
     pub plugin: Plugin,
+    /// `wireguard` encrypts the pod traffic between nodes, and drops it where that is not possible. It needs the built-in
+    /// pod network, and can be changed on a running cluster. Default: `none`.
+    // The default is not written to the file, so that older releases can read it.
+    #[serde(skip_serializing_if = "Encryption::is_none")]
+    pub encryption: Encryption,
     /// The built-in networking components that are switched off because other programs replace them. If empty, all of
     /// them run.
     // The default is not written to the file, so that older releases can read it.
@@ -111,6 +117,7 @@ impl Networks {
             dns: nth(services.primary(), 10),
             domain: "cluster.local".to_owned(),
             plugin: Plugin::default(),
+            encryption: Encryption::default(),
             disable: BTreeSet::new(),
         }
     }
@@ -195,7 +202,7 @@ impl Networks {
 
     /// The validation rules for these settings. Each entry has whether the rule holds, and the error message if it does
     /// not.
-    pub(crate) fn rules(&self) -> [(bool, &'static str); 6] {
+    pub(crate) fn rules(&self) -> [(bool, &'static str); 7] {
         let Self {
             pods,
             services,
@@ -236,6 +243,10 @@ impl Networks {
                 self.runs(Part::Services) || !self.runs(Part::LoadBalancer),
                 "networks.disable needs load-balancer beside services, whose rules keep the host's own ports off announced addresses",
             ),
+            (
+                self.plugin.is_built_in() || self.encryption.is_none(),
+                "networks.encryption needs the built-in pod network; with a CNI provider, turn on the provider's own encryption",
+            ),
         ]
     }
 }
@@ -252,6 +263,9 @@ pub struct NetworkFlags {
     /// The network for Services' cluster IPs, with the same IP families as the pod network.
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<PerFamily<IpNet>>,
+    /// Encrypt the pod traffic between nodes [default: none]
+    #[arg(long, value_name = "KIND")]
+    network_encryption: Option<Encryption>,
     #[command(flatten)]
     parts: PartFlags,
 }
@@ -291,6 +305,7 @@ impl NetworkFlags {
         );
         networks.domain.clone_from(&saved.domain);
         (networks.plugin, networks.disable) = (saved.plugin, saved.disable.clone());
+        networks.encryption = self.network_encryption.unwrap_or(saved.encryption);
         self.parts.apply(&mut networks);
         if networks.services.primary() == saved.services.primary() {
             networks.dns = saved.dns;

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use corten_base::config::to_table;
 use toml::{Table, Value};
 
+use crate::cluster::Networks;
 use crate::host::config::{ClusterConfig, Labels};
 
 /// The keys of `[networks]` that are chosen at `corten init`. A file that leaves one out keeps the cluster's value.
@@ -127,6 +128,13 @@ pub fn ensure_fixed(current: &ClusterConfig, next: &ClusterConfig) -> Result<()>
         "networks.dns and networks.domain are fixed at `corten init` as {} and {}, because running pods have them",
         old.dns,
         old.domain
+    );
+    // Encryption together with a CNI provider is refused when the document is validated.
+    let encrypts =
+        |networks: &Networks| networks.plugin.is_built_in() && !networks.encryption.is_none();
+    ensure!(
+        new.plugin == old.plugin || !(encrypts(old) || encrypts(new)),
+        "networks.plugin can change only while networks.encryption is none; make two changes, one after the other"
     );
     Ok(())
 }

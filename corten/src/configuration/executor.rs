@@ -8,7 +8,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
+use corten_api::rules::wireguard;
 use corten_client::options::Patch;
 use corten_client::{Client, ClientConfig};
 use k8s_openapi::api::core::v1::Node;
@@ -144,6 +145,9 @@ impl Journal {
         if let Err(error) = gates::after(installation, unit, criteria, &survivors).await {
             return Err(cause(installation, unit, error).await);
         }
+        if previous.networks.encryption != installation.cluster.networks.encryption {
+            Box::pin(check_encryption(installation, unit, self.ready_timeout)).await?;
+        }
         let backup = &installation.cluster.backup;
         match unit {
             Unit::Role(Role::Apiserver) => check_node_access(installation).await,
@@ -239,6 +243,35 @@ async fn check_node_access(installation: &Installation) -> Result<()> {
     };
     let written = retry_in_task(MIN_READY, write).await;
     written.context("nodes cannot use the API")
+}
+
+/// Checks that WireGuard works on this host and reaches a server, if `unit` runs the pod network and encrypts it. Until
+/// then the node still routes in the clear, so taking the change back costs no connection.
+async fn check_encryption(installation: &Installation, unit: Unit, limit: Duration) -> Result<()> {
+    let runs_network = if installation.host.has_kubelet {
+        Unit::Host
+    } else {
+        Role::NodeAgent.into()
+    };
+    if unit != runs_network
+        || render::node_agent_config(installation)?
+            .encryption
+            .is_none()
+    {
+        return Ok(());
+    }
+    let client = installation.client()?;
+    // The outer error is worth another attempt, and the inner one is not.
+    let attempt = || async {
+        let node: Node = client.get("", &installation.host.name).await?;
+        match wireguard::state(&node) {
+            Some((wireguard::State::Encrypted | wireguard::State::Starting, _)) => Ok(Ok(())),
+            Some((wireguard::State::Failed, message)) => Ok(Err(anyhow!("{message}"))),
+            Some((wireguard::State::Connecting, message)) => bail!("{message}"),
+            _ => bail!("the Node does not show that WireGuard is set up"),
+        }
+    };
+    retry_in_task(limit, attempt).await?
 }
 
 /// Takes a backup if the settings of backups, or the files that they name, differ from those in `previous`.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use corten_base::command;
-use corten_node_agent::network::{VXLAN, cni, firewall};
+use corten_node_agent::network::{VXLAN, cni, encryption, firewall};
 use corten_node_agent::paths::CGROUP_PREFIX;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -209,6 +209,9 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node")])?;
     unmount_contents(&paths.data_dir.join("node"))?;
+    if let Err(error) = encryption::remove() {
+        eprintln!("corten: the WireGuard device or its rules may remain: {error}");
+    }
     for link in links(paths, node) {
         quiet("ip", &["link", "delete", &link]);
     }

@@ -102,13 +102,19 @@ pub(crate) async fn run_network(context: Context) {
     let report = |result: Result<(), String>| readiness.set("pod-network", result);
     match render::node_agent_config(&context.installation) {
         Ok(config) => {
-            let report = |result: Result<(), _>| report(result.map_err(|error| format!("{error}")));
+            let report_network =
+                |result: Result<(), _>| report(result.map_err(|error| format!("{error}")));
             let client = context.client.clone();
             let stop = context.shutdown.clone();
-            Box::pin(corten_node_agent::agent::kubelet::run_network(
-                config, client, report, stop,
-            ))
-            .await;
+            let running = corten_node_agent::agent::kubelet::run_network(
+                config,
+                client,
+                report_network,
+                stop,
+            );
+            if let Err(error) = Box::pin(running).await {
+                report(Err(error.to_string()));
+            }
         }
         Err(error) => report(Err(format!("{error:#}"))),
     }

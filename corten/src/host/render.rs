@@ -16,6 +16,7 @@ use anyhow::{Context, Result, ensure};
 use corten_base::config::{merge, to_table, with_overrides};
 use corten_base::pki::write_private;
 use corten_node_agent::config::{CloudProvider, Overlay};
+use corten_node_agent::network::encryption::block_default_route;
 use corten_store::ClusterState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -89,6 +90,11 @@ pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
         // daemon may be upgraded after the API server.
         installation.pki().front_proxy()?;
     }
+    let networks = &installation.cluster.networks;
+    if role == Role::Proxy && !networks.encryption.is_none() {
+        // After a boot, the proxy and the ingress may forward to pods before the node agent has set any route.
+        block_default_route(&networks.pods)?;
+    }
     let file = installation.layout.role_config(role);
     write_private(&file, &settings)?;
     record_start(installation, role.into());
@@ -143,6 +149,10 @@ pub(crate) fn check(installation: &Installation, role: Role, directory: &Path) -
             "{key} belongs to one host, and cannot be in the cluster's configuration"
         );
     }
+    ensure!(
+        role != Role::NodeAgent || !shared.contains_key("encryption"),
+        "encryption is the same on all nodes; set networks.encryption"
+    );
     let text = role_table(installation, role, directory, Table::new())?.to_string();
     match role {
         Role::Apiserver => {

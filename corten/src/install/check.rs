@@ -24,6 +24,7 @@ use crate::host::config::{self, ClusterConfig, HostConfig, Installation};
 use crate::host::health;
 use crate::host::health::units::{State, UnitStatus};
 use crate::host::layout::Layout;
+use crate::host::render;
 use crate::host::units::Unit;
 
 /// The ports that must be open for other hosts and users on every node, and in addition on servers. See
@@ -112,7 +113,11 @@ fn of_unit(status: &UnitStatus) -> Option<Finding> {
 /// Runs the host checks that apply both before and after an installation: kernel, programs, container runtime, clock,
 /// security modules and firewall.
 pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]) -> Vec<Finding> {
-    let mut found: Vec<_> = kernel().await.into_iter().map(Finding::Problem).collect();
+    let mut found: Vec<_> = kernel(networks)
+        .await
+        .into_iter()
+        .map(Finding::Problem)
+        .collect();
     let has_agent = roles.contains(&Role::NodeAgent);
     // A host with an upstream kubelet and the built-in pod network also needs `iptables`, which the CNI plugin
     // `portmap` calls.
@@ -169,8 +174,22 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
             .split(' ')
             .filter(|_| roles.contains(&Role::Store)),
     );
+    let wireguard = wireguard_port(layout, networks);
+    let ports = ports
+        .map(|port| -> &str { port })
+        .chain(wireguard.as_deref());
     found.extend(firewalls(networks, ports.collect()).await);
     found
+}
+
+/// The port of the host's WireGuard device, as in `8471/udp`. `None` if pod traffic is not encrypted.
+fn wireguard_port(layout: &Layout, networks: &Networks) -> Option<String> {
+    if networks.encryption.is_none() {
+        return None;
+    }
+    // A host that is not installed yet has the default.
+    let config = Installation::load(layout).and_then(|host| render::node_agent_config(&host));
+    Some(format!("{}/udp", config.unwrap_or_default().wireguard_port))
 }
 
 /// Checks the default OCI runtime, and those that the operator has named.
@@ -256,16 +275,20 @@ async fn of_node(installation: &Installation, has_cause: bool) -> Option<String>
     Some(format!("the node is not Ready: {why}{hint}"))
 }
 
-async fn kernel() -> Vec<String> {
+async fn kernel(networks: &Networks) -> Vec<String> {
     let cgroups = Cgroups::detect();
     let missing = ["cpu", "memory", "pids"]
         .into_iter()
         .filter(|name| !cgroups.as_ref().is_ok_and(|it| it.has(name)));
     let mut problems: Vec<_> = missing.map(|name| format!("the cgroup controller {name} is missing: boot with cgroup_enable={name}, and without cgroup_disable")).collect();
-    for (module, sign) in [
+    let mut modules = vec![
         ("overlay", "/sys/module/overlay"),
         ("br_netfilter", "/proc/sys/net/bridge"),
-    ] {
+    ];
+    if !networks.encryption.is_none() {
+        modules.push(("wireguard", "/sys/module/wireguard"));
+    }
+    for (module, sign) in modules {
         if !Path::new(sign).exists() && run("modprobe", &["--dry-run", module], "").await.is_err() {
             problems.push(format!("the kernel module {module} is missing: install kmod and this kernel's modules, or reboot after a kernel upgrade"));
         }

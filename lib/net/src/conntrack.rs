@@ -1,5 +1,8 @@
-//! Deletes entries of netfilter's connection tracking table.
+//! Lists, deletes and replaces entries of netfilter's connection tracking table.
 
+mod pin;
+
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_core::{NLM_F_DUMP, Nla};
@@ -13,6 +16,8 @@ use nix::sys::socket::SockProtocol;
 
 use crate::error::{Result, during, found};
 use crate::socket::Socket;
+
+pub use pin::pin;
 
 /// The netlink attribute `CTA_ZONE` of `linux/netfilter/nfnetlink_conntrack.h`. The zone and the original tuple
 /// together identify a conntrack entry.
@@ -29,37 +34,63 @@ pub struct Connection {
     pub destination: SocketAddr,
     /// The source of replies. It differs from `destination` after DNAT.
     pub reply_source: SocketAddr,
+    /// The destination of replies. It differs from `source` after SNAT or masquerading.
+    pub reply_destination: SocketAddr,
+}
+
+/// An entry of the conntrack table, as the kernel has listed it.
+struct Entry {
+    connection: Connection,
+    header: NetfilterHeader,
+    attributes: Vec<ConntrackAttribute>,
+}
+
+/// The connections of both IP families that `select` picks. It reads the whole table once.
+pub fn list(select: &dyn Fn(&Connection) -> bool) -> Result<Vec<Connection>> {
+    during("list conntrack entries", || {
+        let entries = entries(&Socket::open(SockProtocol::NetlinkNetFilter)?, select)?;
+        Ok(entries.iter().map(|entry| entry.connection).collect())
+    })
 }
 
 /// Deletes the connections of both IP families that `select` picks, and returns them. It reads the whole table once.
 pub fn delete(select: &dyn Fn(&Connection) -> bool) -> Result<Vec<Connection>> {
     during("delete conntrack entries", || {
         let socket = Socket::open(SockProtocol::NetlinkNetFilter)?;
-        let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
-        let all = NetfilterMessage::new(header, ConntrackMessage::Get(Vec::new()));
-        let mut selected = Vec::new();
-        socket.request(all, NLM_F_DUMP, &mut |entry| {
-            if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(mut attributes)) =
-                entry.inner
-                && let Some(connection) = connection(&attributes).filter(select)
-            {
-                // Keep only the original tuple and the zone, which identify the conntrack entry to delete. A delete
-                // request without a tuple would flush the whole table, but the function `connection` has already
-                // checked that this entry has one.
-                attributes.retain(|attribute| {
-                    matches!(attribute, ConntrackAttribute::CtaTupleOrig(_))
-                        || attribute.kind() == ZONE
-                });
-                let request =
-                    NetfilterMessage::new(entry.header, ConntrackMessage::Delete(attributes));
-                selected.push((connection, request));
-            }
-        })?;
-        let delete = |(connection, request)| {
-            found(socket.request(request, 0, &mut drop)).map(|_| connection)
+        let delete = |entry: Entry| {
+            let connection = entry.connection;
+            found(socket.request(deletion(entry), 0, &mut drop)).map(|_| connection)
         };
-        selected.into_iter().map(delete).collect()
+        entries(&socket, select)?.into_iter().map(delete).collect()
     })
+}
+
+fn entries(socket: &Socket, select: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Entry>> {
+    let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
+    let all = NetfilterMessage::new(header, ConntrackMessage::Get(Vec::new()));
+    let mut selected = Vec::new();
+    socket.request(all, NLM_F_DUMP, &mut |entry| {
+        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.inner
+            && let Some(connection) = connection(&attributes).filter(select)
+        {
+            selected.push(Entry {
+                connection,
+                header: entry.header,
+                attributes,
+            });
+        }
+    })?;
+    Ok(selected)
+}
+
+/// The request that deletes `entry`.
+fn deletion(mut entry: Entry) -> NetfilterMessage {
+    // Keep only the original tuple and the zone, which identify the conntrack entry to delete. A delete request without
+    // a tuple would flush the whole table, but the function `connection` has already checked that this entry has one.
+    entry.attributes.retain(|attribute| {
+        matches!(attribute, ConntrackAttribute::CtaTupleOrig(_)) || attribute.kind() == ZONE
+    });
+    NetfilterMessage::new(entry.header, ConntrackMessage::Delete(entry.attributes))
 }
 
 fn connection(attributes: &[ConntrackAttribute]) -> Option<Connection> {
@@ -72,12 +103,14 @@ fn connection(attributes: &[ConntrackAttribute]) -> Option<Connection> {
             _ => {}
         }
     }
-    let ((is_udp, source, destination), (_, reply_source, _)) = original.zip(reply)?;
+    let (is_udp, source, destination) = original?;
+    let (_, reply_source, reply_destination) = reply?;
     Some(Connection {
         is_udp,
         source,
         destination,
         reply_source,
+        reply_destination,
     })
 }
 

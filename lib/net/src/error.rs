@@ -17,6 +17,13 @@ pub struct Error {
 /// The result of a request to read or change the kernel's network configuration.
 pub type Result<T> = std::result::Result<T, Error>;
 
+impl Error {
+    /// The kind of the kernel's error, such as `Unsupported` for a type of link whose module is missing.
+    pub fn kind(&self) -> io::ErrorKind {
+        self.cause.kind()
+    }
+}
+
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::new(error.cause.kind(), error)
@@ -32,6 +39,14 @@ pub(crate) fn during<T>(
         operation: operation.to_string(),
         cause,
     })
+}
+
+/// Treats the error that says that something exists already as a success.
+pub(crate) fn created(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        other => other,
+    }
 }
 
 /// Treats the errors that say that something does not exist as `None`.

@@ -9,7 +9,8 @@
 //! monitor, probe            notifications of changes; a test packet through a bridge
 //! address                   the IP addresses of links
 //! route, neighbor           routes; entries of the neighbour and forwarding tables
-//! link                      bridges, veth pairs and VXLAN devices
+//! rule, wireguard           the rules of policy routing; the key and the peers of a WireGuard device
+//! link                      bridges, veth pairs, VXLAN and WireGuard devices
 //! conntrack, nftables       tracked connections; elements of sets
 //! namespace, socket         another network namespace; one netlink request
 //! error                     what failed
@@ -27,6 +28,8 @@ pub mod neighbor;
 pub mod nftables;
 pub mod probe;
 pub mod route;
+pub mod rule;
 mod socket;
+pub mod wireguard;
 
 pub use error::{Error, Result};

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage::{DelLink, GetLink, NewLink};
 use netlink_packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, InfoVxlan,
@@ -46,13 +46,48 @@ pub fn mac(name: &str) -> Result<Option<Mac>> {
     })
 }
 
+/// Whether a link has been set up.
+pub fn is_up(name: &str) -> Result<bool> {
+    during(format_args!("read the state of {name}"), || {
+        let mut is_up = false;
+        request(named(name, Vec::new()), 0, &mut |link| {
+            is_up = link.header.flags.contains(LinkFlags::Up);
+        })?;
+        Ok(is_up)
+    })
+}
+
+/// The names of the links that are ports of `bridge`.
+pub fn ports(bridge: &str) -> Result<Vec<String>> {
+    during(format_args!("list the ports of {bridge}"), || {
+        let of_bridge = LinkAttribute::Controller(index(bridge)?);
+        let mut names = Vec::new();
+        request(LinkMessage::default(), NLM_F_DUMP, &mut |link| {
+            let is_port = link.attributes.contains(&of_bridge);
+            for attribute in link.attributes {
+                if let (true, LinkAttribute::IfName(name)) = (is_port, attribute) {
+                    names.push(name);
+                }
+            }
+        })?;
+        Ok(names)
+    })
+}
+
+/// Asks for the links that `query` describes, and passes each to `each`.
+fn request(query: LinkMessage, flags: u16, each: &mut dyn FnMut(LinkMessage)) -> io::Result<()> {
+    let socket = Socket::open(nix::sys::socket::SockProtocol::NetlinkRoute)?;
+    socket.request(GetLink(query), flags, &mut |response| {
+        if let NewLink(link) = response {
+            each(link);
+        }
+    })
+}
+
 fn attribute<T>(name: &str, select: fn(&LinkAttribute) -> Option<T>) -> io::Result<T> {
     let mut value = None;
-    let socket = Socket::open(nix::sys::socket::SockProtocol::NetlinkRoute)?;
-    socket.request(GetLink(named(name, Vec::new())), 0, &mut |response| {
-        if let NewLink(link) = response {
-            value = link.attributes.iter().find_map(select);
-        }
+    request(named(name, Vec::new()), 0, &mut |link| {
+        value = link.attributes.iter().find_map(select);
     })?;
     value.ok_or(io::ErrorKind::NotFound.into())
 }
@@ -126,6 +161,22 @@ pub fn add_vxlan(name: &str, vxlan: Vxlan) -> Result<()> {
                 LinkAttribute::LinkInfo(kind),
             ],
         )
+    })
+}
+
+/// Creates a WireGuard device, which is down and has no key. Fails if the name is taken, and with the kind `Unsupported`
+/// if the kernel has no WireGuard.
+pub fn add_wireguard(name: &str) -> Result<()> {
+    let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Wireguard)]);
+    during(format_args!("add the WireGuard device {name}"), || {
+        add(name, vec![kind])
+    })
+}
+
+/// Sets a link's MTU in bytes.
+pub fn set_mtu(name: &str, mtu: u32) -> Result<()> {
+    during(format_args!("set the MTU of {name}"), || {
+        change(NewLink(named(name, vec![LinkAttribute::Mtu(mtu)])), 0)
     })
 }
 

@@ -1,4 +1,4 @@
-//! Sets and deletes routes in the main table, and routes that deliver to the host itself.
+//! Sets and deletes routes in the main table, routes that deliver to the host itself, and a few special routes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,7 +13,7 @@ use netlink_packet_route::route::{
 };
 use nix::sys::socket::SockProtocol;
 
-use crate::error::{Result, during, found};
+use crate::error::{Result, created, during, found};
 use crate::link::index;
 use crate::socket::{REPLACE, Socket, change};
 
@@ -94,17 +94,70 @@ pub fn delete(destination: IpNet) -> Result<()> {
 /// socket needs `IP_TRANSPARENT` or `IP_FREEBIND` to bind it. If the route exists, nothing changes and no monitor is notified.
 pub fn add_local(ip: IpAddr) -> Result<()> {
     during(format_args!("route {ip} to this host"), || {
-        match change(NewRoute(local_message(ip)?), NLM_F_CREATE | NLM_F_EXCL) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            result => result,
-        }
+        let route = local_message(ip, LOCAL_METRIC)?;
+        created(change(NewRoute(route), NLM_F_CREATE | NLM_F_EXCL))
     })
 }
 
 /// Deletes the route of [`add_local`], if it exists.
 pub fn delete_local(ip: IpAddr) -> Result<()> {
     during(format_args!("delete the local route to {ip}"), || {
-        found(change(DelRoute(local_message(ip)?), 0)).map(drop)
+        found(change(DelRoute(local_message(ip, LOCAL_METRIC)?), 0)).map(drop)
+    })
+}
+
+/// A route that is not an ordinary one of the main table.
+#[derive(Clone, Copy, Debug)]
+pub enum Special<'a> {
+    /// Refuses the packets for this network that no narrower route takes, and so keeps them off the default route.
+    Unreachable(IpNet),
+    /// Delivers the packets for this address to the host, like [`add_local`].
+    Local(IpAddr),
+    /// Sends the packets for a network over a link, in the routing table with this number.
+    InTable(u32, IpNet, &'a str),
+}
+
+/// Adds a special route with this metric. If it exists, nothing changes and no monitor is notified.
+pub fn add_special(special: Special<'_>, metric: u32) -> Result<()> {
+    let of_kind = |destination, kind| {
+        let mut route = message(destination);
+        route.header.protocol = RouteProtocol::Boot;
+        route.header.kind = kind;
+        route.attributes.push(RouteAttribute::Priority(metric));
+        route
+    };
+    during(format_args!("add the route {special:?}"), || {
+        let route = match special {
+            Special::Unreachable(destination) => of_kind(destination, RouteType::Unreachable),
+            Special::Local(ip) => local_message(ip, metric)?,
+            Special::InTable(table, destination, link) => {
+                let mut route = of_kind(destination, RouteType::Unicast);
+                route.header.scope = RouteScope::Link;
+                route.attributes.push(RouteAttribute::Table(table));
+                route.attributes.push(RouteAttribute::Oif(index(link)?));
+                route
+            }
+        };
+        created(change(NewRoute(route), NLM_F_CREATE | NLM_F_EXCL))
+    })
+}
+
+/// Deletes the unreachable and local routes that [`add_special`] has added with this metric. A route over a link goes
+/// away with its link.
+pub fn delete_special(metric: u32) -> Result<()> {
+    during(format_args!("delete the routes of metric {metric}"), || {
+        let mut routes = Vec::new();
+        let all = GetRoute(RouteMessage::default());
+        Socket::open(SockProtocol::NetlinkRoute)?.request(all, NLM_F_DUMP, &mut |response| {
+            if let NewRoute(route) = response
+                && matches!(route.header.kind, RouteType::Unreachable | RouteType::Local)
+                && route.attributes.contains(&RouteAttribute::Priority(metric))
+            {
+                routes.push(route);
+            }
+        })?;
+        let delete = |route| found(change(DelRoute(route), 0)).map(drop);
+        routes.into_iter().try_for_each(delete)
     })
 }
 
@@ -164,7 +217,7 @@ pub fn destinations() -> Result<BTreeSet<IpNet>> {
     Ok(found)
 }
 
-fn local_message(ip: IpAddr) -> io::Result<RouteMessage> {
+fn local_message(ip: IpAddr, metric: u32) -> io::Result<RouteMessage> {
     let mut route = message(ip.into());
     route.header.table = nix::libc::RT_TABLE_LOCAL;
     route.header.protocol = RouteProtocol::Boot;
@@ -172,7 +225,7 @@ fn local_message(ip: IpAddr) -> io::Result<RouteMessage> {
     route.header.scope = RouteScope::Host;
     route.attributes.extend([
         RouteAttribute::Oif(index("lo")?),
-        RouteAttribute::Priority(LOCAL_METRIC),
+        RouteAttribute::Priority(metric),
     ]);
     Ok(route)
 }

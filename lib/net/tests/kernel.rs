@@ -181,6 +181,7 @@ fn only_the_selected_connections_are_deleted() -> corten_net::Result<()> {
             source: (gone[0], 9).into(),
             destination: (ip("10.96.0.1"), 53).into(),
             reply_source: (ip("10.0.0.7"), 5353).into(),
+            reply_destination: (gone[0], 9).into(),
         }));
         let left = sh("conntrack -L -f ipv4; conntrack -L -f ipv6");
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Builds the node agent from its configuration: checks the settings, creates the directories and binds the sockets. No
 //! pod is handled yet.
 
+pub(super) mod built_in;
 pub(super) mod services;
 
 use std::collections::BTreeMap;
@@ -119,9 +120,6 @@ impl Agent {
             let runtimes = config.resolved_runtimes();
             let workers = super::Workers::default();
             let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
-            let routes = (real_network && !config.cni)
-                .then(|| services::routes(&config, &client, &name, &addresses, &caches))
-                .flatten();
             let (evictor, pressures) = evictor(&config, &context, &workers, collector.clone());
             let node_reporter = NodeReporter {
                 client,
@@ -152,7 +150,6 @@ impl Agent {
                 node_reporter,
                 evictor,
                 node,
-                routes,
                 collector,
                 server,
                 admin,

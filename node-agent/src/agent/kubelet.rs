@@ -5,16 +5,16 @@ use std::io;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
-use corten_base::tasks::{TaskKind, spawn};
 use corten_base::ticks;
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
+use corten_client::events::Recorder;
 use corten_client::options::ListOptions;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
-use super::build::{addresses, services};
+use super::build::{BuildError, built_in};
 use crate::config::Config;
 use crate::host::mounts::ignore_absent;
 use crate::network::cni::OWN_CONFIG;
@@ -27,30 +27,26 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maintains the built-in pod network for an upstream kubelet until `stop`, and tells `report` every second whether it
 /// works. The network stays in place afterwards. In a cluster with a CNI provider, this only removes what is left of
-/// the built-in network.
+/// the built-in network. Fails if the settings are invalid.
 pub async fn run_network(
     config: Config,
     client: Client,
     report: impl Fn(Result<(), NetworkError>),
     stop: Shutdown,
-) {
+) -> Result<(), BuildError> {
     let name = config.resolved_node_name();
     if config.cni {
         let file = config.cni_conf_dir.join(OWN_CONFIG);
         let removed = ignore_absent(std::fs::remove_file(&file))
             .map_err(|cause| NetworkError::Write(file, cause));
-        return report(
-            removed.and(
-                services::bridge(&config, &name)
-                    .remove(services::cluster_cidrs(&config))
-                    .await,
-            ),
-        );
+        let network = built_in::bridge(&config, &name);
+        report(removed.and(network.remove(built_in::cluster_cidrs(&config)).await));
+        return Ok(());
     }
-    let network = services::repaired(services::bridge(&config, &name), &config, &stop);
-    if let Some(routes) = services::routes(&config, &client, &name, &addresses(&config), &stop) {
-        spawn("routes", TaskKind::Background, routes.run(stop.clone()));
-    }
+    let mounted = std::fs::read_dir(&config.netns_dir).into_iter().flatten();
+    let namespaces = mounted.flatten().map(|entry| entry.path()).collect();
+    let recorder = Recorder::start(&client, "corten-host", &name, &stop);
+    let network = built_in::start(&config, &name, namespaces, &client, &recorder, &stop).await?;
     let own = ListOptions::default().fields(&format!("metadata.name={name}"));
     let nodes = Cache::<Node>::start(&client, CacheOptions::all().select(own), &stop);
     let mut configured = Vec::new();
@@ -62,6 +58,7 @@ pub async fn run_network(
         report(configure(&config, &network, cidrs, &mut configured).await);
         ticks::next(INTERVAL).await;
     }
+    Ok(())
 }
 
 async fn configure(

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::{gateway_of, sysctl};
 
 /// The name of a pod's end of its veth pair.
-const POD_LINK: &str = "eth0";
+pub(super) const POD_LINK: &str = "eth0";
 
 /// The settings of the veth pair that connects one sandbox to the bridge.
 pub(super) struct Wiring {

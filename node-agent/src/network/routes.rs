@@ -7,6 +7,8 @@
 //!
 //! The VXLAN tunnel runs between the hosts' primary addresses and carries both IP families.
 //!
+//! While pod traffic is encrypted, [`Encryption`] chooses a path for each peer, which may be its own device.
+//!
 //! Invariant: no Node object attracts traffic for addresses outside the cluster's CIDR, or for another node's pods.
 
 mod claims;
@@ -16,7 +18,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
+use corten_api::rules::ip::{Family, PerFamily, is_routable, pod_cidrs};
+use corten_api::rules::wireguard::{ANNOTATION, ROTATE_ANNOTATION};
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, Change, Changes};
@@ -28,6 +31,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
 use self::claims::{Claim, Claims, within};
+use super::encryption::{self, Encryption, Path};
 use super::links::mac;
 use super::{netlink, repair, sysctl};
 use crate::config::Overlay;
@@ -35,6 +39,8 @@ use crate::config::Overlay;
 /// A pod CIDR of another node, with the addresses needed to route to it. A dual-stack node has two such peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
+    /// The peer node's name.
+    pub node: String,
     /// The peer node's address that is its end of the VXLAN tunnel.
     pub host: IpAddr,
     /// The peer node's address in the IP family of `pods`, used as the next hop of a direct route. `None` if the node
@@ -81,11 +87,39 @@ struct Applied {
     hosts: BTreeMap<IpAddr, usize>,
     /// The pod CIDRs of the peers whose route is not known to be in the kernel.
     unrouted: BTreeSet<IpNet>,
+    /// The path that [`Encryption`] has chosen for each peer's pod CIDR. Empty if encryption is off.
+    paths: BTreeMap<IpNet, Path>,
+}
+
+/// The reconciler's routes, as [`Encryption`] reads and sets them.
+struct Table<'a> {
+    reconciler: &'a RouteReconciler,
+    applied: &'a mut Applied,
+}
+
+impl encryption::Routes for Table<'_> {
+    fn peers(&self) -> &BTreeMap<IpNet, Peer> {
+        &self.applied.peers
+    }
+
+    fn path(&self, pods: &IpNet) -> Option<Path> {
+        self.applied.paths.get(pods).copied()
+    }
+
+    fn set(&mut self, paths: BTreeMap<IpNet, Path>) {
+        let applied = &mut *self.applied;
+        let has_moved = |pods: &&IpNet| paths.get(pods) != applied.paths.get(pods);
+        applied
+            .unrouted
+            .extend(applied.peers.keys().filter(has_moved));
+        applied.paths = paths;
+        self.reconciler.set_routes(applied);
+    }
 }
 
 impl RouteReconciler {
     /// Keeps the routes to other nodes' pods up to date until `shutdown`. The routes stay in the kernel afterwards.
-    pub async fn run(self, shutdown: Shutdown) {
+    pub async fn run(self, mut encryption: Encryption, shutdown: Shutdown) {
         self.nodes.wait_synced().await;
         let mut changes = self.nodes.subscribe();
         let mut applied = Applied::default();
@@ -110,11 +144,18 @@ impl RouteReconciler {
                     applied.unrouted.extend(missing);
                 }
                 reconciler.update(&mut applied, &names);
-                reconciler.set_routes(&mut applied);
-                Ok(applied)
+                let own = applied.own.clone();
+                let mut table = Table {
+                    reconciler: &reconciler,
+                    applied: &mut applied,
+                };
+                encryption.round(&own, &mut table);
+                Ok((applied, encryption))
             });
-            let Ok(now) = synced.await else { return };
-            (applied, has_changed) = (now, false);
+            let Ok(state) = synced.await else { return };
+            (applied, encryption) = state;
+            has_changed = false;
+            let round = encryption.interval();
             let retry = retries.next_delay();
             let has_failed = !applied.unrouted.is_empty();
             if !has_failed {
@@ -134,6 +175,7 @@ impl RouteReconciler {
                 _ = resync.tick() => applied.unrouted.extend(applied.peers.keys()),
                 () = kernel_change => has_changed = true,
                 () = tokio::time::sleep(retry), if has_failed => {}
+                () = tokio::time::sleep(round.unwrap_or_default()), if round.is_some() => {}
                 name = self.next_relevant(&mut changes) => match name {
                     Some(name) => drop(changed.insert(name)),
                     None => return,
@@ -152,13 +194,19 @@ impl RouteReconciler {
         }
     }
 
-    /// The Node's name if `change` can affect routes: the Node was added or removed, or its addresses or pod CIDRs
-    /// changed.
+    /// The Node's name if `change` can affect routes: the Node was added or removed, or its addresses, pod CIDRs or
+    /// WireGuard key changed.
     fn name_if_relevant(&self, change: &Change<Node>) -> Option<String> {
         let old = change.old();
         let new = change.object();
-        old.is_none_or(|old| self.claims_of(old) != self.claims_of(new))
-            .then(|| name(new).to_owned())
+        let differs =
+            |old: &Node, key| old.metadata.annotation(key) != new.metadata.annotation(key);
+        old.is_none_or(|old| {
+            self.claims_of(old) != self.claims_of(new)
+                || differs(old, ANNOTATION)
+                || differs(old, ROTATE_ANNOTATION)
+        })
+        .then(|| name(new).to_owned())
     }
 
     fn claims_of(&self, node: &Node) -> Vec<Claim> {
@@ -243,7 +291,12 @@ impl RouteReconciler {
         // A route that fails is kept for a retry and does not stop the loop, because one node's bad address must not
         // cut off the other nodes.
         applied.unrouted.retain(|pods| {
-            self.route(&applied.peers[pods], &local, &applied.own, &mut vxlan_made)
+            let routed = match applied.paths.get(pods).unwrap_or(&Path::Plain) {
+                Path::Plain => self.route(&applied.peers[pods], &local, &applied.own, &mut vxlan_made),
+                Path::Tunnel => route::replace(*pods, NextHop::Link(encryption::DEVICE, None)),
+                Path::Blocked => route::delete(*pods),
+            };
+            routed
                 .inspect_err(|error| tracing::warn!(%pods, %error, "cannot set the route to a node; trying again"))
                 .is_err()
         });
@@ -290,6 +343,15 @@ impl RouteReconciler {
         sysctl::ignore_router_advertisements(name);
         // Set the MTU explicitly: the default for a link without a parent would cause fragmentation.
         link::set_up(name, Some(self.mtu))?;
+        // A Node that was deleted and has registered again may have another pod CIDR. The tunnel's address from the earlier
+        // one would make the kernel refuse the route to the node that has that CIDR now.
+        for assigned in address::list()? {
+            let ip = assigned.address.addr();
+            let is_stale = is_routable(ip) && own.iter().all(|cidr| cidr.network() != ip);
+            if assigned.link == *name && is_stale && !own.is_empty() {
+                address::delete(name, assigned.address)?;
+            }
+        }
         own.iter()
             .try_for_each(|cidr| address::replace(name, cidr.network().into()))
     }
@@ -309,6 +371,7 @@ fn peers(node: &Node, own: &str, underlay: Family) -> Vec<Peer> {
     let address = |family| (addresses.iter().copied()).find(|ip| Family::of(*ip) == family);
     let peer = |pods| {
         Some(Peer {
+            node: name(node).to_owned(),
             host: address(underlay)?,
             next_hop: address(Family::of(pods)),
             pods,

@@ -36,6 +36,15 @@ pub(super) fn route_loopback(bridge: &str, is_on: bool) {
     }
 }
 
+/// Lets `link` accept packets from sources that are routed by another link (`rp_filter` in loose mode). Two nodes do not
+/// change their routes at the same instant. The kernel takes the higher of this value and that for all links.
+pub(super) fn accept_asymmetric_routes(link: &str) {
+    let key = format!("/proc/sys/net/ipv4/conf/{link}/rp_filter");
+    if let Err(error) = set(key.as_ref(), "2") {
+        tracing::debug!(key, %error, "cannot loosen the check of source addresses");
+    }
+}
+
 /// Enables IPv6 forwarding, after changing `accept_ra` from 1 to 2 on the interfaces under `conf`. Forwarding makes an
 /// interface with `accept_ra=1` ignore router advertisements, and the host would lose its default route.
 fn forward_ipv6(conf: &Path) -> io::Result<()> {

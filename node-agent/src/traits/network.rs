@@ -58,6 +58,8 @@ pub enum NetworkError {
     NoProxy(std::net::SocketAddr),
     #[error("the node's proxy cannot write the rules for Services and DNS; its log says why")]
     NoProxyRules,
+    #[error("pod traffic must be encrypted, but {0}")]
+    Encryption(String),
     #[error("this host no longer has the node's address {0}")]
     NodeAddress(IpAddr),
     #[error("{CNI_NOT_INITIALIZED}: {0} has no network configuration; install a CNI provider")]

@@ -14,6 +14,8 @@ use corten_api::meta;
 use corten_api::rules::cloud::PROVIDED_NODE_IP;
 use corten_api::rules::ingress::{NODE_LABEL, PORTS_ANNOTATION};
 use corten_api::rules::network_policy::POD_SUBRESOURCE;
+use corten_api::rules::node::CONTROL_PLANE;
+use corten_api::rules::wireguard::{ANNOTATION as WIREGUARD_ANNOTATION, ROTATE_ANNOTATION};
 use corten_api::selector::FieldSelector;
 use corten_api::status::Status;
 use corten_json::{Value, json};
@@ -40,7 +42,8 @@ static NODE: LazyLock<Mask> = LazyLock::new(|| {
     Mask(json!({
         "metadata": {
             "name": true, "uid": true, "creationTimestamp": true,
-            "labels": {NODE_LABEL: true}, "annotations": {PROVIDED_NODE_IP: true, PORTS_ANNOTATION: true},
+            "labels": {NODE_LABEL: true, CONTROL_PLANE: true},
+            "annotations": {PROVIDED_NODE_IP: true, PORTS_ANNOTATION: true, WIREGUARD_ANNOTATION: true, ROTATE_ANNOTATION: true},
         },
         "spec": {"podCIDR": true, "podCIDRs": true},
         "status": {"addresses": true, "conditions": {"type": true, "status": true}},

@@ -100,6 +100,7 @@ fn outside_workloads(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
 pub(super) fn of_node(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
     [
         node::findings(snapshot, node),
+        crate::wireguard::findings(snapshot, node),
         crate::tunnel::findings(node),
         drain::findings(snapshot, node),
         deleted(snapshot, node),

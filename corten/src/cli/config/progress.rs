@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_api::rules::wireguard::{self, State};
+use corten_api::rules::{MetaExt, node};
 use corten_client::Client;
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
@@ -12,6 +14,7 @@ use crate::cli::output::{Output, table};
 use crate::configuration::objects::{self, Record};
 use crate::configuration::state::{Change, Status};
 use crate::host::config::{Installation, differences};
+use crate::host::steps::retry;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `corten config` keeps following a change while the API server is unreachable. That is long enough for a
@@ -19,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
 /// How long a change waits for the report of the host on which it begins. A host inspects its files every 10 s.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long `corten config` waits for all nodes to drop unencrypted pod traffic, after the last one has got the setting.
+const ENCRYPTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What `corten config status` prints.
 #[derive(Serialize)]
@@ -133,6 +139,29 @@ pub(super) async fn follow(client: &Client, id: &str) -> Result<()> {
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until all Ready nodes say that their pod traffic is encrypted, and prints whether they do.
+pub(super) async fn wait_for_encryption(client: &Client) {
+    let check = || async {
+        let nodes = objects::nodes(client).await?;
+        for node in nodes.iter().filter(|node| node::is_ready(node)) {
+            let message = match wireguard::state(node) {
+                Some((State::Encrypted, _)) => continue,
+                Some((_, message)) => message,
+                None => "it lacks the setting",
+            };
+            bail!("on {}: {message}", node.metadata.name());
+        }
+        Ok(())
+    };
+    match retry(ENCRYPTION_TIMEOUT, check).await {
+        Ok(()) => println!("pod traffic between nodes is encrypted"),
+        Err(error) => println!(
+            "warning: pod traffic is not yet encrypted everywhere: {}; see `corten why -A`",
+            corten_why::printable(&format!("{error:#}"))
+        ),
     }
 }
 

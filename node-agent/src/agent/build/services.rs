@@ -1,18 +1,16 @@
 //! The services of a real host: images, volumes, devices, the pod network and the OCI runtime.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::rules::ip::{Family, PerFamily};
+use corten_api::rules::ip::Family;
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::Client;
-use corten_client::cache::{Cache, CacheOptions};
 use corten_client::events::{EventKind, Recorder};
-use k8s_openapi::api::core::v1::Node;
 
+use super::built_in::{self, cluster_cidrs};
 use super::{BuildError, Services, addresses, setting};
 use crate::api::ClusterApi;
 use crate::cgroup::Cgroups;
@@ -24,7 +22,6 @@ use crate::images::{
     Collector, CredentialProviders, Images, ImagesConfig, Thresholds, Verification,
 };
 use crate::network::cni::{self, CniConfig, CniNetwork};
-use crate::network::{BridgeNetwork, NetworkConfig, Repair, RouteReconciler};
 use crate::traits::{ObjectSource, PodNetwork};
 use crate::volumes::Volumes;
 use crate::volumes::certificates::Certificates;
@@ -103,7 +100,7 @@ pub(super) async fn start(
                 .with_certificates(Certificates::new(client, recorder, stop)),
         ),
         devices: Some(devices),
-        network: network(config, node, recorder, stop).await?,
+        network: network(config, node, client, recorder, stop).await?,
         cgroups: runtime.cgroups.clone(),
         supervisor: runtime.settings.supervisor.clone(),
         runtime: Arc::new(runtime),
@@ -116,18 +113,28 @@ pub(super) async fn start(
 async fn network(
     config: &Config,
     node: &str,
+    client: &Client,
     recorder: &Recorder,
     stop: &Shutdown,
 ) -> Result<Arc<dyn PodNetwork>, BuildError> {
-    let network = bridge(config, node);
     if config.cni {
-        let removed = network.remove(cluster_cidrs(config)).await;
+        if !config.encryption.is_none() {
+            let cause = "only the built-in pod network can be encrypted; a CNI provider has its own setting";
+            return Err(setting("encryption")(&cause));
+        }
+        let removed = built_in::bridge(config, node)
+            .remove(cluster_cidrs(config))
+            .await;
         removed.map_err(|error| setting("removing the built-in pod network")(&error))?;
         return Ok(cni_network(config, stop)?);
     }
     for error in cni::detach_all(&config.data_dir.join(cni::STATE_DIR)).await {
         tracing::warn!(%error, "the former CNI provider may keep an address");
     }
+    let pods = std::fs::read_dir(config.run_dir.join("pods"));
+    let pods = pods.into_iter().flatten().flatten();
+    let namespaces = pods.map(|pod| pod.path().join("net")).collect();
+    let network = built_in::start(config, node, namespaces, client, recorder, stop).await?;
     let recorder = recorder.clone();
     let regarding = crate::node::event_reference(node);
     let warn = move |message| {
@@ -143,44 +150,7 @@ async fn network(
         stop,
         cni::warn_of_ignored(config.cni_conf_dir.clone(), warn),
     );
-    Ok(repaired(network, config, stop))
-}
-
-pub(crate) fn cluster_cidrs(config: &Config) -> Vec<ipnet::IpNet> {
-    config
-        .cluster_cidr
-        .map(|it| it.to_vec())
-        .unwrap_or_default()
-}
-
-/// Creates the built-in pod network's handle, without changing anything in the kernel yet.
-pub(crate) fn bridge(config: &Config, node: &str) -> BridgeNetwork {
-    BridgeNetwork::new(NetworkConfig {
-        state_dir: config.data_dir.join("network"),
-        bridge: link_name("br", node, &config.cgroup_prefix),
-        table: "corten-hostports".to_owned(),
-        mtu: pod_mtu(config),
-    })
-}
-
-/// Starts a task that keeps repairing the built-in pod network until `stop`, and returns the shared network.
-pub(crate) fn repaired(
-    network: BridgeNetwork,
-    config: &Config,
-    stop: &Shutdown,
-) -> Arc<BridgeNetwork> {
-    let network = Arc::new(network);
-    let repair = Repair {
-        network: Arc::clone(&network),
-        node_ip: addresses(config)[0],
-        cluster_cidrs: cluster_cidrs(config),
-        cluster_dns: config.cluster_dns.clone(),
-        open_firewall: config.open_firewall,
-        probe_firewall: config.probe_firewall,
-        proxy: config.proxy_health,
-    };
-    spawn_until("network-repair", stop, repair.run());
-    network
+    Ok(network)
 }
 
 fn cni_network(config: &Config, stop: &Shutdown) -> Result<Arc<CniNetwork>, BuildError> {
@@ -204,38 +174,6 @@ fn cni_network(config: &Config, stop: &Shutdown) -> Result<Arc<CniNetwork>, Buil
         Box::pin(Arc::clone(&network).run(config.proxy_health)),
     );
     Ok(network)
-}
-
-fn pod_mtu(config: &Config) -> u32 {
-    let has_ipv6 = config
-        .cluster_cidr
-        .is_none_or(|all| all.iter().any(|it| it.addr().is_ipv6()));
-    config.pod_mtu.unwrap_or_else(|| {
-        crate::network::pod_mtu(
-            addresses(config)[0],
-            has_ipv6,
-            &config.data_dir.join("uplink-mtu"),
-        )
-    })
-}
-
-pub(crate) fn routes(
-    config: &Config,
-    client: &Client,
-    node: &str,
-    addresses: &[IpAddr],
-    caches: &Shutdown,
-) -> Option<RouteReconciler> {
-    let hosts = PerFamily::single(*addresses.first()?).with(addresses.get(1).copied());
-    Some(RouteReconciler {
-        node: node.to_owned(),
-        hosts,
-        vxlan: crate::network::VXLAN.to_owned(),
-        mtu: pod_mtu(config),
-        overlay: config.overlay,
-        cluster_cidr: config.cluster_cidr,
-        nodes: Cache::<Node>::start(client, CacheOptions::network_view(), caches),
-    })
 }
 
 /// The supervisor binary's path. If the disk is full or mounted noexec, falls back to the agent's own binary, which

@@ -1,0 +1,250 @@
+//! Tests of the guard and of the switch in a real kernel, which need root. They hold whether or not the kernel has
+//! WireGuard. The module `device` has those that need WireGuard.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::process::Command;
+
+use corten_client::cache::CacheOptions;
+use corten_net::namespace;
+
+use super::*;
+use crate::network::{NetworkConfig, mtu};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A network namespace, which lasts as long as this value.
+pub(super) struct Namespace(std::fs::File);
+
+impl Namespace {
+    pub(super) fn new() -> Self {
+        let thread = std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("needs root");
+            std::fs::File::open("/proc/thread-self/ns/net").expect("a namespace")
+        });
+        Self(thread.join().expect("no panic"))
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()).into()
+    }
+
+    pub(super) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        namespace::within(&self.path(), work).expect("entered")
+    }
+
+    pub(super) fn sh(&self, script: &str) -> String {
+        let output = self.run(|| Command::new("sh").args(["-ec", script]).output());
+        let output = output.expect("a shell");
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    /// Connects this namespace to `other` with a veth pair that has the name `link` at both ends.
+    pub(super) fn connect(&self, link: &str, other: &Self) {
+        let path = other.path();
+        self.sh(&format!(
+            "ip link add {link} up type veth peer name {link} netns {}",
+            path.display()
+        ));
+        other.sh(&format!("ip link set {link} up; ip link set lo up"));
+    }
+}
+
+/// The node `n1`, a pod on its bridge, and its gateway, which answers for all addresses outside the node.
+struct Hosts {
+    node: Namespace,
+    pod: Namespace,
+    gateway: Namespace,
+}
+
+impl Hosts {
+    fn new() -> Self {
+        let [node, pod, gateway] = [(); 3].map(|()| Namespace::new());
+        node.connect("u0", &gateway);
+        node.connect("eth0", &pod);
+        node.sh("ip link set lo up; ip address add 192.0.2.1/24 dev u0; ip route add default via 192.0.2.2
+            ip link add br0 up type bridge; ip link set eth0 master br0; ip address add 10.244.1.1/24 dev br0
+            sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.u0.rp_filter=0");
+        pod.sh("ip address add 10.244.1.5/24 dev eth0; ip route add default via 10.244.1.1");
+        gateway.sh(
+            "ip address add 192.0.2.2/24 dev u0; ip route add 10.244.1.0/24 via 192.0.2.1
+            for ip in 10.244.2.5 10.96.0.5; do ip address add $ip dev lo; done",
+        );
+        Self { node, pod, gateway }
+    }
+
+    /// Whether the gateway gets what the pod sends to another node's pod and to a Service, and what the host sends to
+    /// that pod.
+    fn leaving(&self) -> [bool; 3] {
+        [
+            (&self.pod, "10.244.1.5", "10.244.2.5"),
+            (&self.pod, "10.244.1.5", "10.96.0.5"),
+            (&self.node, "192.0.2.1", "10.244.2.5"),
+        ]
+        .map(|(sender, from, to)| passes(sender, &self.gateway, [from, to], [from, "192.0.2.2"]))
+    }
+
+    /// Whether the node gets what the gateway sends from a pod's address, and to an address of the pod network.
+    fn entering(&self) -> [bool; 2] {
+        let open = ["192.0.2.2", "192.0.2.1"];
+        [["10.244.2.5", "192.0.2.1"], ["192.0.2.2", "10.244.1.1"]]
+            .map(|addresses| passes(&self.gateway, &self.node, addresses, open))
+    }
+}
+
+/// Whether a datagram from the address `from` in `sender` arrives at the address `to` in `receiver`. It is followed by
+/// one between the addresses `open`, which take the same way and are not filtered.
+fn passes(
+    sender: &Namespace,
+    receiver: &Namespace,
+    [from, to]: [&str; 2],
+    open: [&str; 2],
+) -> bool {
+    let listener = receiver
+        .run(|| UdpSocket::bind("0.0.0.0:0"))
+        .expect("a socket");
+    listener.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    let port = listener.local_addr().expect("a port").port();
+    let send = |[from, to]: [&str; 2], text: &[u8]| {
+        sender.run(|| UdpSocket::bind((from, 0))?.send_to(text, (to, port)))
+    };
+    // A refusal by the sender's own kernel counts as a packet that does not arrive.
+    let _ = send([from, to], b"1");
+    send(open, b"2").expect("sent");
+    let mut first = [0];
+    listener.recv(&mut first).expect("a datagram");
+    first == *b"1"
+}
+
+/// The routes of a node whose only other node is `n2`.
+struct Recorded {
+    peers: BTreeMap<IpNet, Peer>,
+    paths: BTreeMap<IpNet, Path>,
+}
+
+impl Routes for Recorded {
+    fn peers(&self) -> &BTreeMap<IpNet, Peer> {
+        &self.peers
+    }
+
+    fn path(&self, pods: &IpNet) -> Option<Path> {
+        self.paths.get(pods).copied()
+    }
+
+    fn set(&mut self, paths: BTreeMap<IpNet, Path>) {
+        self.paths = paths;
+    }
+}
+
+// The device fails either because the kernel lacks the module, or else because its port is taken.
+#[test]
+fn a_node_without_a_device_is_not_ready_and_neither_sends_nor_accepts_pod_traffic() {
+    let hosts = Hosts::new();
+    let node = &hosts.node;
+    assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 2]));
+
+    let directory = tempfile::tempdir().expect("a directory");
+    PrivateKey::create(&directory.path().join(KEY_FILE), "n1").expect("a key");
+    let network = Arc::new(BridgeNetwork::new(NetworkConfig {
+        state_dir: directory.path().to_owned(),
+        bridge: "br0".to_owned(),
+        table: "test".to_owned(),
+        mtu: 1440,
+    }));
+    let _taken = node
+        .run(|| UdpSocket::bind("0.0.0.0:8471"))
+        .expect("the port");
+    let nodes = [keyed(2, Phase::Enforcing)];
+    let cache = Cache::fixed(nodes.clone(), CacheOptions::all());
+    let mut encryption =
+        node.run(|| Encryption::start(config(directory.path()), Arc::clone(&network), cache));
+    let fault = network.faults.check().expect_err("not Ready").to_string();
+    assert!(
+        fault.contains("kernel has no WireGuard") || fault.contains("UDP port 8471"),
+        "{fault}"
+    );
+    assert_eq!(
+        (hosts.leaving(), hosts.entering()),
+        ([false; 3], [false; 2])
+    );
+
+    node.sh("nft flush ruleset");
+    assert_eq!(hosts.leaving(), [false; 3]);
+
+    let mut routes = Recorded {
+        peers: routed(&nodes),
+        paths: BTreeMap::new(),
+    };
+    node.run(|| encryption.round(&[net("10.244.1.0/24")], &mut routes));
+    assert_eq!(routes.path(&net("10.244.2.0/24")), Some(Path::Blocked));
+    let report = encryption.reports.borrow().clone().expect("a report");
+    assert_eq!(report.announcement, None);
+    let events = report.events(&Report::default(), &nodes[0]);
+    assert!(matches!(&events[..], [(_, "WireGuardFailed", message)] if fault.contains(message)));
+    node.sh("ip route add 10.244.2.0/24 via 192.0.2.2");
+    assert_eq!(
+        (hosts.leaving(), hosts.entering()),
+        ([false; 3], [false; 2])
+    );
+
+    node.run(remove).expect("removed");
+    assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 2]));
+    let left = node.sh("ip rule; ip route show table all; ip link; nft list tables");
+    assert!(!left.contains("8471") && !left.contains("corten"), "{left}");
+}
+
+#[test]
+fn a_forwarded_connection_survives_a_change_of_its_route() {
+    let Hosts { node, pod, gateway } = Hosts::new();
+    node.connect("u1", &gateway);
+    node.sh(
+        "ip address add 198.51.100.1/24 dev u1; ip route add 10.244.2.0/24 via 192.0.2.2
+        nft 'add table ip t
+            add chain ip t pre { type nat hook prerouting priority -100; }
+            add chain ip t post { type nat hook postrouting priority 100; }
+            add rule ip t pre tcp dport 30900 dnat to 10.244.2.5:9000
+            add rule ip t post ip daddr 10.244.2.5 masquerade fully-random'",
+    );
+    gateway.sh("ip address add 198.51.100.2/24 dev u1
+        sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.u1.rp_filter=0");
+    let listener = gateway
+        .run(|| TcpListener::bind("0.0.0.0:9000"))
+        .expect("a listener");
+    let mut client = pod
+        .run(|| TcpStream::connect("192.0.2.1:30900"))
+        .expect("a connection");
+    let (mut server, _) = listener.accept().expect("the other end");
+    let send = |from: &mut TcpStream, to: &mut TcpStream| {
+        to.set_read_timeout(Some(TIMEOUT))?;
+        from.write_all(b"x")?;
+        to.read_exact(&mut [0])
+    };
+    for next_hop in ["198.51.100.2", "192.0.2.2"] {
+        let reroute = || drop(node.sh(&format!("ip route replace 10.244.2.0/24 via {next_hop}")));
+        node.run(|| connections::keep_masqueraded(&[net("10.244.2.0/24")], reroute));
+        send(&mut client, &mut server).expect("a request");
+        send(&mut server, &mut client).expect("a reply");
+    }
+    assert_eq!(node.sh("nft list tables").trim(), "table ip t");
+}
+
+#[test]
+fn running_pods_get_the_new_mtu_and_other_namespaces_keep_theirs() {
+    let Hosts { node, pod, gateway } = Hosts::new();
+    gateway.sh("ip link add eth0 type veth peer name other; ip address add 172.17.0.2/16 dev eth0");
+    for mtu in [1440, 1450] {
+        node.run(|| mtu::change("br0", mtu, &[gateway.path(), pod.path()]))
+            .expect("changed");
+        let links = [
+            (&node, "br0"),
+            (&node, "eth0"),
+            (&pod, "eth0"),
+            (&gateway, "eth0"),
+        ];
+        let found =
+            links.map(|(namespace, name)| namespace.run(|| link::mtu(name)).expect("an MTU"));
+        assert_eq!(found, [mtu, mtu, mtu, 1500]);
+    }
+}
