@@ -42,6 +42,7 @@ mod runbooks;
 mod scale;
 mod segments;
 mod services;
+mod static_pods;
 mod storage;
 mod trace;
 mod undo;

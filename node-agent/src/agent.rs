@@ -10,6 +10,7 @@ pub mod eviction;
 pub mod kubelet;
 mod preemption;
 pub mod shutdown;
+mod static_pods;
 mod validation;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -31,6 +32,8 @@ use tokio::sync::watch;
 
 use self::admission::Admission;
 use self::allocation::Allocator;
+use self::static_pods::Listings;
+use self::static_pods::mirror::{Mirrors, is_mirror};
 use crate::config::Config;
 use crate::node::NodeReporter;
 use crate::pod::Event;
@@ -88,6 +91,8 @@ impl Agent {
             );
             let allocator = adopt_all(&context, &workers).await;
             let gate = Admission::new(&context, &node_reporter, &node, &caches);
+            let mirrors = Mirrors::new(&gate, &node_reporter.recorder, &workers, &pods);
+            let listings = static_pods::start(&config, mirrors, &shutdown);
             hold_tunnels(&config, &node_reporter, &server, &admin, &shutdown);
             tasks::spawn(
                 "node",
@@ -115,14 +120,9 @@ impl Agent {
                 let run = collector.run(shutdown.clone());
                 tasks::spawn("image-collection", TaskKind::Background, run);
             }
-            let stop = shutdown.clone();
-            tasks::spawn("agent-server", TaskKind::Critical, async move {
-                if let Err(error) = server.run(stop).await {
-                    tracing::error!(%error, "the HTTPS server stopped");
-                }
-            });
+            serve(server, shutdown.clone());
             serve_admin(admin, config.admin_listen, shutdown.clone());
-            let following = follow_pods(&gate, &workers, allocator, &pods, || {
+            let following = follow_pods(&gate, &workers, allocator, &pods, listings, || {
                 ready.set("pods", Ok(()));
             });
             tokio::select! {
@@ -154,6 +154,15 @@ fn hold_tunnels(
         );
         spawn_until("tunnels", stop, running);
     }
+}
+
+/// Starts the agent's HTTPS server in the background.
+fn serve(server: AgentServer, stop: Shutdown) {
+    tasks::spawn("agent-server", TaskKind::Critical, async move {
+        if let Err(error) = server.run(stop).await {
+            tracing::error!(%error, "the HTTPS server stopped");
+        }
+    });
 }
 
 /// Starts the server for the agent's health and metrics endpoints in the background. Port 0 in `address` turns it off.
@@ -213,20 +222,37 @@ async fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
 /// ended.
 type Returned = BTreeMap<String, Arc<Pod>>;
 
-/// Forwards pod changes from the API to the workers.
+/// Forwards pod changes from the API, and from the directory of static pods, to the workers.
 async fn follow_pods(
     gate: &Admission,
     workers: &Workers,
     mut allocator: Allocator,
     pods: &Cache<Pod>,
+    mut listings: Listings,
     mut synced: impl FnMut(),
 ) {
-    pods.wait_synced().await;
+    let mut returned = Returned::new();
+    loop {
+        tokio::select! {
+            biased;
+            // Each arm is cancel-safe: both wait for a watch channel.
+            () = pods.wait_synced() => break,
+            Ok(()) = listings.changed() => {
+                apply_static(gate, workers, &mut allocator, &mut returned, &listings).await;
+            }
+        }
+    }
     // Decide which pods are orphans from the subscription's own initial state, so that no deletion can fall between
     // that state and the changes that follow.
     let mut changes = pods.subscribe();
     let first: Vec<Change<Pod>> = std::iter::from_fn(|| changes.try_next()).collect();
-    let known: HashSet<String> = first.iter().map(|it| PodRef::of(it.object()).uid).collect();
+    let statics = static_pods::running(workers);
+    let listed = first
+        .iter()
+        .map(Change::object)
+        .filter(|pod| !is_mirror(pod));
+    let known = listed.chain(statics.iter().map(|it| &it.pod));
+    let known: HashSet<String> = known.map(|pod| PodRef::of(pod).uid).collect();
     let orphans: Vec<WorkerHandle> = workers
         .read()
         .iter()
@@ -241,7 +267,6 @@ async fn follow_pods(
         orphan.send(Event::Removed { grace: Some(0) }).await;
     }
     synced();
-    let mut returned = Returned::new();
     for change in first {
         apply(gate, workers, &mut allocator, &mut returned, change).await;
     }
@@ -250,7 +275,11 @@ async fn follow_pods(
     loop {
         let change = tokio::select! {
             biased;
-            // Each arm is cancel-safe: a receive and a timer.
+            // Each arm is cancel-safe: a receive, a watch channel and a timer.
+            Ok(()) = listings.changed() => {
+                apply_static(gate, workers, &mut allocator, &mut returned, &listings).await;
+                continue;
+            }
             change = changes.next() => match change {
                 Some(change) => change,
                 None => return,
@@ -264,6 +293,24 @@ async fn follow_pods(
             }
         };
         apply(gate, workers, &mut allocator, &mut returned, change).await;
+    }
+}
+
+/// Stops and starts static pods as the newest listing of their directory asks.
+async fn apply_static(
+    gate: &Admission,
+    workers: &Workers,
+    allocator: &mut Allocator,
+    returned: &mut Returned,
+    listings: &Listings,
+) {
+    let listing = Arc::clone(&listings.borrow());
+    let running = static_pods::running(workers);
+    for pod in listing.to_stop(&running) {
+        remove(workers, allocator, &pod).await;
+    }
+    for pod in listing.to_start(&running) {
+        update(gate, workers, allocator, returned, pod).await;
     }
 }
 
@@ -299,6 +346,9 @@ async fn update(
     returned: &mut Returned,
     pod: Arc<Pod>,
 ) {
+    if is_mirror(&pod) {
+        return;
+    }
     let reference = PodRef::of(&pod);
     let known = workers.read().get(&reference.uid).cloned();
     if known.as_ref().is_some_and(WorkerHandle::is_removing) {

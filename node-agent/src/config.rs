@@ -43,6 +43,9 @@ pub struct Config {
     pub kubelet_dir: Option<PathBuf>,
     /// The directories in which device drivers put their CDI spec files. Later directories take precedence.
     pub cdi_spec_dirs: Vec<PathBuf>,
+    /// The directory with the manifests of static pods, one pod in each file. If unset, the node runs none. On a host that
+    /// `corten init` or `corten join` has set up, it is `/etc/corten/static-pods`.
+    pub static_pod_dir: Option<PathBuf>,
     /// The directory for the files of local volumes.
     pub volume_dir: PathBuf,
     /// How to reach the API servers.
@@ -274,6 +277,7 @@ impl Default for Config {
             pod_log_dir: "/var/log/pods".into(),
             kubelet_dir: None,
             cdi_spec_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
+            static_pod_dir: None,
             volume_dir: "/var/lib/corten/volumes".into(),
             client: ClientConfig::default(),
             runtime: PathBuf::new(),

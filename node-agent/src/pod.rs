@@ -20,7 +20,10 @@ mod stopping;
 
 pub mod status;
 
+mod source;
+
 pub use machine::PodMachine;
+pub(crate) use source::{SOURCE_ANNOTATION, SOURCE_FILE, is_static};
 pub use stopping::Termination;
 pub use types::{Action, Event, Now};
 

@@ -369,7 +369,8 @@ impl Worker {
         self.machine.remember(&status);
         let view = layout::view(&self.shared, &self.machine, Some(&status));
         self.view.send_replace(Some(Arc::new(view)));
-        if self.machine.removed {
+        // The status of a static pod goes from its view to its mirror pod.
+        if self.machine.removed || crate::pod::is_static(&self.machine.pod) {
             self.publisher.withdraw();
         } else {
             self.publisher.offer(&self.machine.pod, status);

@@ -406,7 +406,10 @@ impl Snapshot {
     /// The events of an object, newest first. The result is also empty if the events cannot be read, so a rule that
     /// concludes from their absence must use [`Self::checked`].
     pub(crate) fn events(&self, meta: &ObjectMeta) -> &[Arc<Event>] {
-        let fields = FieldSelector::equals("involvedObject.uid", meta.uid()).to_string();
+        // The events of a static pod have the UID that its node has given it, which its mirror pod has in an annotation.
+        let mirrored = meta.annotation(corten_api::rules::keys::MIRROR_POD);
+        let uid = mirrored.unwrap_or(meta.uid());
+        let fields = FieldSelector::equals("involvedObject.uid", uid).to_string();
         let query = Query {
             fields,
             ..Resource::of::<Event>().query(meta.namespace())
@@ -429,7 +432,7 @@ impl Snapshot {
             }
             index
         });
-        let key = (meta.namespace().to_owned(), meta.uid().to_owned());
+        let key = (meta.namespace().to_owned(), uid.to_owned());
         index.get(&key).map_or(&[], Vec::as_slice)
     }
 

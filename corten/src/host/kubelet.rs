@@ -32,6 +32,8 @@ pub(crate) fn write_files(installation: &Installation) -> Result<PathBuf> {
     let dir = dir(&installation.layout);
     let tls = installation.pki().tls(NODE_CLIENT);
     let agent = render::node_agent_config(installation)?;
+    // The kubelet logs an error every second while this directory is missing.
+    (agent.static_pod_dir.iter()).try_for_each(std::fs::create_dir_all)?;
     let kubeconfig = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "corten",
         "clusters": [{"name": "corten", "cluster": {"server": server(installation), "certificate-authority": tls.ca}}],
@@ -55,6 +57,7 @@ pub(crate) fn write_files(installation: &Installation) -> Result<PathBuf> {
         "clusterDNS": agent.cluster_dns,
         "clusterDomain": agent.cluster_domain,
         "resolvConf": resolv_conf,
+        "staticPodPath": agent.static_pod_dir,
         // `corten join` has created the Node. The kubelet needs these two, and the labels, if that Node is ever deleted.
         "providerID": agent.provider_id,
         "registerWithTaints": corten_node_agent::node::taints(&agent.register_taints).map_err(anyhow::Error::msg)?,

@@ -335,6 +335,7 @@ fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_no
             .chain(installation.host.taints.clone())
             .collect(),
         node_labels: installation.host.labels.clone(),
+        static_pod_dir: Some(installation.layout.config_dir().join("static-pods")),
         reserved_cpu_milli: installation.host.reserved_cpu_milli.unwrap_or(cpu),
         reserved_memory_bytes: installation
             .host

@@ -24,6 +24,7 @@ use crate::container::spec::apparmor;
 use crate::devices::Resources;
 use crate::host::pressure::Pressures;
 use crate::node::NodeReporter;
+use crate::pod::is_static;
 use crate::worker::context::NodeContext;
 
 /// The pause before the API is asked again to confirm that a pod must be rejected, as during an outage.
@@ -97,7 +98,8 @@ impl Admission {
         let known = self.node.borrow().clone().unwrap_or_default();
         let mut others: Vec<&Pod> = here.iter().map(|other| &**other).collect();
         let verdict = evaluate(&known, &others);
-        if verdict.as_ref().is_ok_and(Vec::is_empty) {
+        // The verdict on a static pod is not confirmed, because such a pod must not wait for the API.
+        if verdict.as_ref().is_ok_and(Vec::is_empty) || is_static(pod) {
             return verdict;
         }
         // Rejecting a pod is final, so first repeat the check with up-to-date objects. The cached Node may be ten
@@ -115,7 +117,7 @@ impl Admission {
         };
         match read_live(read).await {
             Ok(node) => {
-                others.retain(|other| exists(bound, other));
+                others.retain(|other| is_static(other) || exists(bound, other));
                 evaluate(node.as_ref().unwrap_or(&known), &others)
             }
             Err(error) => {
