@@ -80,8 +80,13 @@ impl Cluster {
         self.run()?.wait_for_nodes()
     }
 
-    /// Starts containerd and the kubelet `program` on the host `h2`, which must have joined with `--kubelet`.
+    /// Starts containerd and the kubelet `program` on the host `h2`, which must have joined with `--kubelet`. If they
+    /// already run, they are restarted, which ends their pods.
     pub fn start_kubelet(&mut self, program: &str) -> Result<()> {
+        if let Some(mut earlier) = self.kubelet.take() {
+            // `wait` first closes the script's standard input, which makes the script exit.
+            earlier.wait()?;
+        }
         let pause = Recipe {
             command: vec!["sleep".into(), "1d".into()],
             ..Recipe::default()

@@ -19,7 +19,9 @@ const ACCOUNT: &str = concat!(
 #[ignore = "make e2e SUITE=clouds"]
 fn the_controller_of_aws_initializes_balances_and_deletes_nodes() -> Result<()> {
     let cluster = Cluster::bare("aws", 3)?;
-    let moto = with_aws(&cluster, "moto/bin/moto_server")?;
+    let mut moto = with_aws(&cluster, "moto/bin/moto_server")?;
+    // The lab's registry has moto's default port.
+    moto.arg("--port=5555");
     let _moto = Background::spawn(moto, cluster.dir().join("moto.log"))?;
     // AWS reserves the first addresses of a subnet. The subnet is a /16, so those are not the hosts'.
     let [first, second, third] = ["h1", "h2", "h3"].map(|host| ip(&cluster, host));
@@ -116,7 +118,7 @@ fn start_controller(cluster: &Cluster, created: &Value) -> Result<Background> {
 fn with_aws(cluster: &Cluster, program: &str) -> Result<Command> {
     let mut command = cluster.lab().beside(&tool(program)?.to_string_lossy());
     command.envs([
-        ("AWS_ENDPOINT_URL", "http://127.0.0.1:5000"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:5555"),
         ("AWS_DEFAULT_REGION", "eu-west-1"),
         ("AWS_ACCESS_KEY_ID", "test"),
         ("AWS_SECRET_ACCESS_KEY", "test"),

@@ -125,14 +125,21 @@ fn install(cluster: &mut Cluster) -> Result<()> {
         &token,
         &[&flags[..], &["--kubelet", "--provider-id=fake://h2"]].concat(),
     )?;
-    // The kubelet registers its own Node, so that it is a judge of the Node that `corten join` creates.
-    cluster.kubectl(&["delete", "node", "h2"])?;
     cluster.start_kubelet("kubelet")?;
+    shows(cluster, "h2", "/status/conditions", "KubeletReady")?;
+    has(
+        &cluster.field("node", "h2", "/spec/taints")?,
+        &[UNINITIALIZED],
+    )?;
+    // At its restart the kubelet creates a Node of its own, and so judges the one that `corten join` creates for `h3`. That
+    // one also gets the pod CIDR that `h2` had.
+    cluster.kubectl(&["delete", "node", "h2"])?;
     cluster.join(
         "h3",
         &token,
         &[&flags[..], &["--provider-id=fake://h3"]].concat(),
     )?;
+    cluster.start_kubelet("kubelet")?;
     shows(cluster, "h2", "/status/conditions", "KubeletReady")
 }
 
@@ -368,12 +375,13 @@ fn alike(cluster: &Cluster, text: &str) -> Result<()> {
 }
 
 /// All that a cloud or an autoscaler reads of a Node, with placeholders for the host's name and addresses. Corten's own
-/// annotations and labels are left out.
+/// annotations and labels are left out, and so is the annotation that lists its built-in CSI driver.
 fn essence(cluster: &Cluster, host: &str, external: &str) -> Result<String> {
     let node = cluster.get("node", host)?;
     let upstreams = |field: &str| -> Value {
         let entries = node["metadata"][field].as_object().into_iter().flatten();
-        let entries = entries.filter(|(key, _)| !key.contains("corten.dev/"));
+        let entries =
+            entries.filter(|(key, value)| !format!("{key} {value}").contains("corten.dev"));
         entries
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect()
