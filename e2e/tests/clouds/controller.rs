@@ -195,7 +195,7 @@ fn initialize(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
     for host in WORKERS {
         cluster.shows(&["logs", &format!("on-{host}")], &["serving 1"])?;
     }
-    pods_talk(cluster)
+    pods_reach_each_other(cluster)
 }
 
 fn change_addresses(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
@@ -212,7 +212,7 @@ fn change_addresses(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
         serves_as(cluster, host, &name)?;
     }
     alike(cluster, "internal.example")?;
-    pods_talk(cluster)
+    pods_reach_each_other(cluster)
 }
 
 fn balance(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
@@ -280,7 +280,7 @@ fn route(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
     }
     ensure!(
         fetch(cluster, "on-h3", "on-h2").is_err(),
-        "the pods talk without the cloud's routes"
+        "the pods reach each other without the cloud's routes"
     );
     let routes = cloud.read("routes.json");
     for (cidr, node) in routes.as_object().into_iter().flatten() {
@@ -293,7 +293,7 @@ fn route(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
                 .success()
         );
     }
-    pods_talk(cluster)?;
+    pods_reach_each_other(cluster)?;
     cluster.corten("h1", &["config", "unset", "roles.node-agent.overlay"])?;
     Ok(())
 }
@@ -309,7 +309,7 @@ fn move_host(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
     )?;
     cloud.start("h3", &[("InternalIP", &address)])?;
     shows(cluster, "h3", "/status/addresses", &address)?;
-    pods_talk(cluster)?;
+    pods_reach_each_other(cluster)?;
     eventually("the certificate", || {
         super::verify(cluster, "node-ca.crt", &address, &address, 10250)
     })
@@ -352,7 +352,7 @@ fn fetch(cluster: &Cluster, from: &str, to: &str) -> Result<String> {
     cluster.shell(from, &format!("curl -fsSm2 {address}:8080"))
 }
 
-fn pods_talk(cluster: &Cluster) -> Result<()> {
+fn pods_reach_each_other(cluster: &Cluster) -> Result<()> {
     for (from, to) in [("on-h2", "on-h3"), ("on-h3", "on-h2")] {
         eventually(&format!("{from} reaches {to}"), || {
             has(&fetch(cluster, from, to)?, &[to])

@@ -30,7 +30,7 @@ pub(super) fn validate_provider_id(
     if id.is_empty() || old.is_some_and(|old| old.at("spec").text("providerID") == id) {
         return Ok(());
     }
-    // A search of the JSON text spares decoding every Node of a large cluster at each registration.
+    // A search of the JSON text avoids decoding every Node of a large cluster at each registration.
     let text = json!(id).to_string();
     let nodes = registry.caches().builtin("", "nodes").snapshot();
     let holder = nodes
