@@ -164,6 +164,11 @@ fn causes_are_told_apart() {
 }
 
 #[test]
+fn a_missing_tunnel_is_named() {
+    check(include_str!("tests/tunnels.yaml"));
+}
+
+#[test]
 fn a_hung_mount_and_a_failed_disk_are_named() {
     check(include_str!("tests/file_systems.yaml"));
     check(include_str!("tests/nfs.yaml"));
