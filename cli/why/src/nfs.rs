@@ -57,8 +57,8 @@ pub(crate) fn cause(pod: &ObjectRef, node: &str, message: &str) -> Option<Cause>
                 on_node(&format!("getent hosts -- {}", quote(server))),
             )
         }
-        NfsFault::Denied => refused(format!("the NFS server denies {node} access to {share}"))
-            .inspect("Export the share to the addresses of the nodes, not of the pods.", exports),
+        NfsFault::Denied => refused(format!("the NFS server denies {node} access to {share}, or does not export it"))
+            .inspect("Check the path. Export it to the addresses of the nodes, not of the pods.", exports),
         NfsFault::NoExport => refused(format!("the NFS server does not export {share} to {node}")).inspect(
             "Compare the path with the exports. With version 4, paths start at the export that has fsid=0, if one has.",
             exports,

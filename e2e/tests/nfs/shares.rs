@@ -97,7 +97,7 @@ fn refusals_are_named(site: &Site) -> Result<()> {
     site.create(&claim("option", site.share("data"), &["nonsense"]))?;
     let cases = [
         ("denied", uses("private"), "denies h2 access"),
-        ("absent", site.share("absent"), "does not export"),
+        ("absent", site.share("absent"), "or does not export it"),
         ("unknown", at("unknown.test"), "cannot resolve the name"),
         ("closed", at(&no_server), "refuses connections from h2"),
         ("option", uses("option"), "is not valid"),

@@ -9,10 +9,13 @@ use k8s_openapi::api::core::v1::NFSVolumeSource;
 use crate::traits::SetupError;
 
 /// Parts of the errors that nfs-utils prints in the C locale, and what each means. The first that occurs counts.
-const ERRORS: [(&str, NfsFault); 14] = [
+const ERRORS: [(&str, NfsFault); 15] = [
     // A failure to start `rpc.statd` is followed by a misleading complaint about the mount options.
     ("rpc.statd is not running", NfsFault::Other),
     ("Failed to resolve server", NfsFault::Unresolved),
+    // This is all that `mount.nfs` says if no DNS server answers.
+    ("Resource temporarily unavailable", NfsFault::Unresolved),
+    // A server with version 3 gives this answer also for a path that it does not export.
     ("access denied by server", NfsFault::Denied),
     ("Operation not permitted", NfsFault::Denied),
     ("server: No such file or directory", NfsFault::NoExport),
@@ -125,6 +128,32 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(host(server).as_deref(), expected, "{server}");
+        }
+    }
+
+    /// The errors are those of Debian 13's `mount.nfs`, with shorter paths.
+    #[test]
+    fn the_errors_of_the_real_helper_have_causes() {
+        for (output, expected) in [
+            (
+                "access denied by server while mounting n:/x",
+                NfsFault::Denied,
+            ),
+            (
+                "Resource temporarily unavailable for n:/x on /m",
+                NfsFault::Unresolved,
+            ),
+            ("Connection refused for n:/x on /m", NfsFault::Refused),
+            (
+                "an incorrect mount option was specified for /m",
+                NfsFault::BadOption,
+            ),
+            (
+                "requested NFS version or transport protocol is not supported for /m",
+                NfsFault::NoVersion,
+            ),
+        ] {
+            assert_eq!(fault_in(&format!("mount.nfs: {output}")), expected);
         }
     }
 
