@@ -10,7 +10,8 @@ mkdir -p "$CORTEN_CACHE/envtest"
 
 copy_sources() {
     local download
-    download="$(go mod download -C "$tools" -json "$module")"
+    # With -json, Go reports a failed download only in its output.
+    download="$(go mod download -C "$tools" -json "$module")" || { jq -r .Error <<< "$download" >&2; return 1; }
     rm -rf "$out"
     cp -r --no-preserve=mode "$(jq -r .Dir <<< "$download")" "$out"
     jq -r .Version <<< "$download" > "$out/.version"
