@@ -52,7 +52,7 @@ pub enum TunnelUse {
     /// Use a node's tunnel only if the node's agent cannot be reached directly.
     #[default]
     Auto,
-    /// Use a node's tunnel whenever it has one. For API servers that have no route to the pods.
+    /// Reach pods only through tunnels. For API servers that have no route to the pods.
     Always,
     /// Accept no tunnels, and always connect directly.
     Never,

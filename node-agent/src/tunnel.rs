@@ -36,8 +36,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// outlived the last agent are taken over meanwhile.
 const STARTUP: Duration = Duration::from_secs(5);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The size in bytes of each of the two buffers of a connection to a pod.
-const BUFFER_BYTES: usize = 32 << 10;
 
 /// Keeps a tunnel open to each API server, and serves the connections that they ask for.
 pub(crate) struct Tunnels {
@@ -112,22 +110,15 @@ impl Tunnels {
                 }
             }
         };
-        let mut pod = match connect(address).await {
+        let pod = match connect(address).await {
             Ok(pod) => pod,
             Err(error) => return request.fail(&error.to_string()),
         };
-        let Some(mut stream) = request.accept() else {
+        let Some(stream) = request.accept() else {
             return;
         };
-        let copying = tokio::io::copy_bidirectional_with_sizes(
-            &mut stream,
-            &mut pod,
-            BUFFER_BYTES,
-            BUFFER_BYTES,
-        );
-        if let Err(error) = copying.await {
+        if let Err(error) = stream.relay(pod).await {
             tracing::debug!(%address, %error, "a connection from an API server to a pod has failed");
-            stream.reset();
         }
     }
 }

@@ -4,8 +4,8 @@
 //! that the node's address really leads to that node, and not to another machine with the same private address. Nodes
 //! are probed only when a connection is wanted.
 //!
-//! Invariant: a failed probe counts only if the agent answers through its tunnel. So an agent that is down or frozen
-//! does not take the direct route away from its pods.
+//! Invariant: a failed probe counts only if the same handshake succeeds through the tunnel. So an agent that is down or
+//! frozen, or whose certificate is not valid, does not take the direct route away from its pods.
 
 use std::io;
 use std::pin::pin;
@@ -26,7 +26,7 @@ const HEAD_START: Duration = Duration::from_millis(300);
 const PROBE_WAIT: Duration = Duration::from_millis(700);
 /// The time limit for a probe's TCP handshake. It covers one lost packet, and does not depend on the node's load.
 const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit for each of a probe's two steps: the direct TLS handshake, and the check of the tunnel.
+/// The time limit for each of a probe's two steps: the direct TLS handshake, and the one through the tunnel.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The age from which a probe's result is checked again in the background.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(60);
@@ -95,7 +95,7 @@ impl Dialer {
             return self.race(dial, route).await;
         }
         let mut outcome = None;
-        if self.tunnels.known(&dial.node.name).is_recently_lost() {
+        if self.expects_tunnel(&self.tunnels.known(&dial.node.name)) {
             outcome = self.await_tunnel(dial, route).await;
         }
         outcome.unwrap_or_else(|| Err(self.no_tunnel(dial.node)))
@@ -127,11 +127,18 @@ impl Dialer {
             },
         };
         let known = self.tunnels.known(&dial.node.name);
-        let is_starting = self.started.elapsed() < RECONNECT_TIME;
+        // A refusal usually means that the pod's port is closed. Only a probe can show that a new firewall has sent it.
+        if known.has_tunnel
+            && route == Some(Route::Direct)
+            && error.kind() == io::ErrorKind::ConnectionRefused
+            && self.route(dial.node, Certainty::Likely).await != Some(Route::Tunnel)
+        {
+            return Err(error);
+        }
         let is_expected = match route {
-            Some(Route::Tunnel) => known.is_recently_lost(),
+            Some(Route::Tunnel) => self.expects_tunnel(&known),
             Some(Route::Direct) => false,
-            None => is_starting && is_unreachable(&error),
+            None => self.expects_tunnel(&known) && is_unreachable(&error),
         };
         if (known.has_tunnel || is_expected)
             && let Some(outcome) = tunneled.await
@@ -142,6 +149,12 @@ impl Dialer {
             return Err(self.with_missing_tunnel(dial.node, error));
         }
         Err(error)
+    }
+
+    /// Whether a node without a tunnel will probably have one soon, because its agent or this server has just restarted.
+    fn expects_tunnel(&self, known: &Known) -> bool {
+        let since = known.loss.as_ref().map_or(self.started, |loss| loss.time);
+        since.elapsed() < RECONNECT_TIME
     }
 
     /// Waits until the node has a tunnel, and connects through it. Returns `None` if no tunnel has appeared in time, or
@@ -201,12 +214,12 @@ impl Dialer {
             Certainty::Likely => (PROBE_AGE_MIN, PROBE_WAIT),
             Certainty::Proven => (PROBE_AGE_MIN, TUNNEL_TIMEOUT),
         };
+        if self.tunnel_use == TunnelUse::Always {
+            return Some(Route::Tunnel);
+        }
         let known = self.tunnels.known(&node.name);
         if !known.has_tunnel && known.loss.is_none() {
             return None;
-        }
-        if self.tunnel_use == TunnelUse::Always {
-            return Some(Route::Tunnel);
         }
         if known.probed.is_some_and(|at| at.elapsed() < age_max) {
             return known.route;
@@ -241,8 +254,12 @@ impl Dialer {
         let Some(opener) = self.tunnels.openers(&node.name).into_iter().next() else {
             return false;
         };
-        let opening = opener.open(&Target::Agent, Purpose::Agent);
-        matches!(timeout(PROBE_TIMEOUT, opening).await, Ok(Ok(_)))
+        let connect = || async {
+            let stream = opener.open(&Target::Agent, Purpose::Agent).await;
+            Ok(Box::new(stream.map_err(io::Error::other)?) as Connection)
+        };
+        let handshake = self.handshake(node, connect);
+        matches!(timeout(PROBE_TIMEOUT, handshake).await, Ok(Ok(_)))
     }
 
     /// The error for a node that needs its tunnel and has none.
@@ -264,13 +281,6 @@ impl Dialer {
         }
         let message = format!("{error}, and {}", self.no_tunnel(node));
         io::Error::new(error.kind(), message)
-    }
-}
-
-impl Known {
-    fn is_recently_lost(&self) -> bool {
-        let loss = self.loss.as_ref();
-        loss.is_some_and(|loss| loss.time.elapsed() < RECONNECT_TIME)
     }
 }
 

@@ -89,34 +89,30 @@ async fn write(api: &Api, method: &str, path: &str, object: Value) -> Value {
     reply.json()
 }
 
+/// Creates the Node `node` and its pod `pod`. All such Nodes have one address, and all such pods have another.
+async fn create_with_pod(api: &Api, node: &str, pod: &str) {
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
+    let object = json!({"metadata": {"name": node}, "status": status});
+    write(api, "POST", "/api/v1/nodes", object).await;
+    let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}]});
+    let object = json!({"metadata": {"name": pod}, "spec": spec});
+    let mut object = write(api, "POST", PODS, object).await;
+    object["status"]["podIP"] = "198.51.100.1".into();
+    write(api, "PUT", &format!("{PODS}/{pod}/status"), object).await;
+}
+
 #[tokio::test]
 async fn nodes_with_the_same_addresses_get_only_the_traffic_of_their_own_pods() {
     let api = Api::start(|config| config.node_tunnels = Some(TunnelUse::Always)).await;
     let account = json!({"metadata": {"name": "default"}});
-    write(
-        &api,
-        "POST",
-        "/api/v1/namespaces/default/serviceaccounts",
-        account,
-    )
-    .await;
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    write(&api, "POST", accounts, account).await;
     let mut nodes = Vec::new();
     for (node, pod) in [("victim", "a"), ("thief", "b")] {
-        let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
-        let object = json!({"metadata": {"name": node}, "status": status});
-        write(&api, "POST", "/api/v1/nodes", object).await;
-        let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}]});
-        let mut object = write(
-            &api,
-            "POST",
-            PODS,
-            json!({"metadata": {"name": pod}, "spec": spec}),
-        )
-        .await;
-        object["status"]["podIP"] = "198.51.100.1".into();
-        write(&api, "PUT", &format!("{PODS}/{pod}/status"), object).await;
+        create_with_pod(&api, node, pod).await;
         nodes.push(hold(node, api.address, issue(&api, node, HOUR)));
     }
+    create_with_pod(&api, "absent", "c").await;
     has_tunnels(&api, 2).await;
     let get = async |path: &str| {
         let reply = api.rest("jane", "GET", path, None).await;
@@ -133,9 +129,13 @@ async fn nodes_with_the_same_addresses_get_only_the_traffic_of_their_own_pods() 
     // While a node has no tunnel, its pods' traffic goes nowhere else.
     drop(nodes.remove(0));
     has_tunnels(&api, 1).await;
-    let failure = get(&format!("{PODS}/a/proxy/")).await;
-    let expected = "the node victim has no tunnel to this API server (it ended ";
-    assert!(failure.contains(expected), "{failure}");
+    for (pod, expected) in [
+        ("a", "victim has no tunnel to this API server (it ended "),
+        ("c", "absent has no tunnel to this API server"),
+    ] {
+        let failure = get(&format!("{PODS}/{pod}/proxy/")).await;
+        assert!(failure.contains(expected), "{failure}");
+    }
 }
 
 #[tokio::test]

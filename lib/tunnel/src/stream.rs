@@ -5,6 +5,7 @@
 //!
 //! Invariant: a stream that is cut gives its reader an error, and never an ordinary end of data.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -14,22 +15,26 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use corten_base::tasks::{TaskKind, spawn};
 use h2::{FlowControl, Reason, RecvStream, SendStream};
+use http::HeaderMap;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf, copy_buf, split};
 use tokio::sync::oneshot;
 
-use crate::protocol::FRAME_BYTES_MAX;
+use crate::protocol::{self, FRAME_BYTES_MAX};
 
 /// How long a dropped stream waits for the peer to close its side too, before it is reset. Data that was written
 /// before the drop is delivered meanwhile.
 const LINGER: Duration = Duration::from_secs(30);
+/// The size in bytes of each of the two buffers of [`Stream::relay`].
+const BUFFER_BYTES: usize = 32 << 10;
 
 /// Why a tunnel was closed on purpose, such as for missing pings. Its streams put this into their errors.
 pub(crate) type Cause = Arc<OnceLock<String>>;
 
 /// A connection through a tunnel. Shutting it down closes only the sending side, as with TCP.
 pub struct Stream {
-    sender: SendStream<Bytes>,
+    /// Shared only within [`Stream::relay`], which watches for a reset while it copies.
+    sender: Arc<Mutex<SendStream<Bytes>>>,
     window: FlowControl,
     inbox: Arc<Mutex<Inbox>>,
     cause: Cause,
@@ -57,7 +62,7 @@ impl Stream {
     ) -> Self {
         let (alive, mut dropped) = oneshot::channel();
         let stream = Self {
-            sender,
+            sender: Arc::new(Mutex::new(sender)),
             window: receiver.flow_control().clone(),
             inbox: Arc::default(),
             cause: Arc::clone(&cause),
@@ -77,9 +82,42 @@ impl Stream {
         stream
     }
 
-    /// Closes the stream so that the peer gets an error. Data that has not been sent yet is lost.
-    pub fn reset(mut self) {
-        self.sender.send_reset(Reason::CONNECT_ERROR);
+    /// Copies data between this stream and `socket`, until both directions have ended, the stream is reset, or the
+    /// tunnel is cut. If reading from `socket` fails, the peer gets all data that was read before, and then the error.
+    pub async fn relay(self, socket: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+        let sender = Arc::clone(&self.sender);
+        let (from_peer, mut to_peer) = split(self);
+        let (from_socket, mut to_socket) = split(socket);
+        let mut from_peer = BufReader::with_capacity(BUFFER_BYTES, from_peer);
+        let mut from_socket = BufReader::with_capacity(BUFFER_BYTES, from_socket);
+        let inbound = async {
+            // A server may answer and close before it has read the whole request. So a failure here must not end the
+            // other direction, which still has to deliver that answer.
+            if copy_buf(&mut from_peer, &mut to_socket).await.is_ok() {
+                drop(to_socket.shutdown().await);
+            }
+            Ok(())
+        };
+        let outbound = async {
+            copy_buf(&mut from_socket, &mut to_peer).await?;
+            to_peer.shutdown().await
+        };
+        // Without this, a socket that stays silent after the peer has closed its side would be kept for ever.
+        let reset = poll_fn(|context| sender.lock().poll_reset(context));
+        let outcome = tokio::select! {
+            biased;
+            // No arm needs to be cancel-safe, because the first to end ends the connection.
+            copied = async { tokio::try_join!(inbound, outbound) } => copied.map(drop),
+            _ = reset => Err(io::ErrorKind::ConnectionReset.into()),
+        };
+        if let Err(error) = &outcome {
+            // The error goes into trailers, which follow the data. A reset would discard the data that is still queued.
+            let mut trailers = HeaderMap::new();
+            protocol::set_error(&mut trailers, &error.to_string());
+            // Sending fails only if the stream is closed already.
+            let _ = sender.lock().send_trailers(trailers);
+        }
+        outcome
     }
 
     fn write_error(&self, error: Option<h2::Error>) -> io::Error {
@@ -94,10 +132,22 @@ impl Stream {
 async fn receive(receiver: &mut RecvStream, inbox: &Mutex<Inbox>, cause: &Cause) {
     loop {
         let frame = receiver.data().await;
+        let trailers = match frame {
+            None => receiver.trailers().await.ok().flatten(),
+            Some(_) => None,
+        };
         let mut inbox = inbox.lock();
         match frame {
             Some(Ok(data)) => inbox.data.extend_from_slice(&data),
-            None => inbox.end = Some(Ok(())),
+            // Trailers carry the error of the connection behind the peer.
+            None => {
+                inbox.end = Some(
+                    trailers
+                        .as_ref()
+                        .map(protocol::error_of)
+                        .map_or(Ok(()), Err),
+                )
+            }
             // An HTTP/2 server that has sent all its data and wants no more resets the stream with `NO_ERROR`.
             Some(Err(error)) if error.is_reset() && error.reason() == Some(Reason::NO_ERROR) => {
                 inbox.end = Some(Ok(()));
@@ -189,7 +239,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
@@ -198,19 +248,20 @@ impl AsyncWrite for Stream {
         if wanted == 0 {
             return Poll::Ready(Ok(0));
         }
-        self.sender.reserve_capacity(wanted);
-        while self.sender.capacity() == 0 {
-            match ready!(self.sender.poll_capacity(context)) {
+        let mut sender = self.sender.lock();
+        sender.reserve_capacity(wanted);
+        while sender.capacity() == 0 {
+            match ready!(sender.poll_capacity(context)) {
                 Some(Ok(_)) => {}
                 ended => return Poll::Ready(Err(self.write_error(ended.and_then(Result::err)))),
             }
         }
-        let count = wanted.min(self.sender.capacity());
+        let count = wanted.min(sender.capacity());
         let mut frame = Vec::with_capacity(count);
         for slice in slices {
             frame.extend_from_slice(&slice[..slice.len().min(count - frame.len())]);
         }
-        match self.sender.send_data(frame.into(), false) {
+        match sender.send_data(frame.into(), false) {
             Ok(()) => Poll::Ready(Ok(count)),
             Err(_) => Poll::Ready(Err(self.write_error(None))),
         }
@@ -228,7 +279,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !std::mem::replace(&mut self.is_shut_down, true) {
             // Sending fails only if the stream is closed already, which is the wanted state.
-            let _ = self.sender.send_data(Bytes::new(), true);
+            let _ = self.sender.lock().send_data(Bytes::new(), true);
         }
         Poll::Ready(Ok(()))
     }
@@ -238,7 +289,7 @@ impl Drop for Stream {
     fn drop(&mut self) {
         if !self.is_shut_down {
             // Sending fails only if the stream is closed already, which is the wanted state.
-            let _ = self.sender.send_data(Bytes::new(), true);
+            let _ = self.sender.lock().send_data(Bytes::new(), true);
         }
     }
 }

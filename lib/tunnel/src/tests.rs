@@ -160,11 +160,8 @@ async fn an_idle_tunnel_stays_and_a_silent_one_fails_its_streams() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_closed_tunnel_or_a_reset_is_no_end_of_data() {
+async fn a_closed_tunnel_is_no_end_of_data() {
     let mut tunnel = Tunnel::start().await;
-    let (mut near, far) = tunnel.pair(Purpose::Agent).await;
-    far.reset();
-    assert!(near.read(&mut [0]).await.is_err());
     let (mut near, _far) = tunnel.pair(Purpose::Agent).await;
     tunnel.network.abort();
     assert_eq!(
@@ -172,6 +169,47 @@ async fn a_closed_tunnel_or_a_reset_is_no_end_of_data() {
         "the node's tunnel was cut: its connection was closed"
     );
     assert!(near.write(b"lost").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_to_a_silent_socket_ends_when_the_api_server_has_gone() {
+    let mut tunnel = Tunnel::start().await;
+    for is_cut in [false, true] {
+        let (mut near, far) = tunnel.pair(Purpose::Proxy).await;
+        let (socket, _silent_pod) = tokio::io::duplex(100);
+        let relaying = spawn("relay", TaskKind::Connection, far.relay(socket));
+        near.shutdown().await.unwrap();
+        sleep(Duration::from_secs(600)).await;
+        assert!(!relaying.is_finished(), "a half-closed connection stays");
+        if is_cut {
+            tunnel.network.abort();
+        } else {
+            drop(near);
+        }
+        let ended = timeout(Duration::from_secs(60), relaying).await;
+        assert!(ended.expect("the relay ends").unwrap().is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_delivers_the_answer_of_a_socket_that_fails_and_then_its_error() {
+    let mut tunnel = Tunnel::start().await;
+    let (mut near, far) = tunnel.pair(Purpose::Proxy).await;
+    let answer = vec![7; 2 * STREAM_WINDOW as usize];
+    let reads = [
+        Ok(bytes::Bytes::from(answer.clone())),
+        Err(std::io::Error::other("reset by the pod")),
+    ];
+    let reader = tokio_util::io::StreamReader::new(futures::stream::iter(reads));
+    // The other end of this pipe is dropped at once, so each write fails.
+    let (writer, _) = tokio::io::duplex(1);
+    near.write_all(b"a request that is not read").await.unwrap();
+    let relaying = far.relay(tokio::io::join(reader, writer));
+    spawn("relay", TaskKind::Connection, relaying);
+    let mut received = Vec::new();
+    let error = near.read_to_end(&mut received).await.unwrap_err();
+    assert_eq!(error.to_string(), "reset by the pod");
+    assert!(received == answer, "{} bytes", received.len());
 }
 
 #[tokio::test(start_paused = true)]
