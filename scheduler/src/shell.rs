@@ -409,10 +409,9 @@ impl Shell {
                 } else {
                     self.state.queue.retry(uid, Instant::now());
                 }
-                let mut released = self.state.hold_node_for_gang(&bound.pod, &bound.node);
-                if has_nominated && bound.pod.group.is_none() {
-                    released.push(bound.pod);
-                }
+                let released =
+                    self.state
+                        .hold_node_for_gang(&bound.pod, &bound.node, has_nominated);
                 for pod in released {
                     self.reporter.clear_nomination(&pod);
                 }

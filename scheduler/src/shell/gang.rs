@@ -304,21 +304,29 @@ impl Shell {
 
 impl State {
     /// After a failed binding, nominates the pod to `node` if its gang is partly bound, which keeps the node for it. If
-    /// no pod of the gang has a node any more, clears the gang's nominations, and returns the pods that may have had one.
-    pub(super) fn hold_node_for_gang(&mut self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
+    /// no pod of the gang has a node any more, clears the gang's nominations. Returns the pods whose `nominatedNodeName`
+    /// must be cleared. `has_nominated` says whether the binding has written that field.
+    pub(super) fn hold_node_for_gang(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        has_nominated: bool,
+    ) -> Vec<Arc<PodInfo>> {
         let mut released = Vec::new();
-        let Some(name) = &pod.group else {
-            return released;
-        };
-        if self.cluster.pod_groups.is_partial(name) {
-            if let Some(pod) = self.queue.set_nominated(&pod.uid, Some(node)) {
-                self.cluster.nominate(&pod, node);
+        match &pod.group {
+            Some(name) if self.cluster.pod_groups.is_partial(name) => {
+                if let Some(pod) = self.queue.set_nominated(&pod.uid, Some(node)) {
+                    self.cluster.nominate(&pod, node);
+                }
             }
-        } else if self.cluster.pod_groups.count(name) == 0 {
-            for uid in self.queue.members(name) {
-                self.cluster.clear_nomination(&uid);
-                released.extend(self.queue.set_nominated(&uid, None));
+            Some(name) if self.cluster.pod_groups.count(name) == 0 => {
+                for uid in self.queue.members(name) {
+                    self.cluster.clear_nomination(&uid);
+                    released.extend(self.queue.set_nominated(&uid, None));
+                }
             }
+            _ if has_nominated => released.push(Arc::clone(pod)),
+            _ => {}
         }
         released
     }

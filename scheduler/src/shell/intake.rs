@@ -20,6 +20,16 @@ use crate::core::pod::PodInfo;
 use crate::core::pod_groups::GroupSpec;
 use crate::core::profile::Profile;
 
+/// Whether `new` is `old` without its nominated node. The scheduler makes that change itself, so it is no reason for
+/// another attempt.
+fn has_only_lost_nomination(old: &PodInfo, new: &PodInfo) -> bool {
+    let without_nomination = || PodInfo {
+        nominated: None,
+        ..old.clone()
+    };
+    old.nominated.is_some() && without_nomination() == *new
+}
+
 impl State {
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
@@ -72,7 +82,11 @@ impl State {
             Some(_) if unchanged => {}
             Some(node) => self.pod_placed(&pod.info, node),
             None if pod.info.terminating => self.pod_gone(&pod.metadata),
-            None => self.pod_pending(Arc::clone(&pod.info), !unchanged),
+            None => {
+                let asks_the_same = unchanged
+                    || old.is_some_and(|old| has_only_lost_nomination(&old.info, &pod.info));
+                self.pod_pending(Arc::clone(&pod.info), !asks_the_same);
+            }
         }
     }
 
