@@ -9,7 +9,7 @@ use corten_e2e::cluster::step;
 use corten_e2e::wait::has;
 use serde_json::json;
 
-use super::hosts::{EXTERNAL_IP, Hosts, WORKERS, is_clean, wait};
+use super::hosts::{EXTERNAL_IP, Hosts, WORKERS, hold, is_clean, wait};
 
 /// The MTU of pods: 1500 bytes, less the headers of IPv6, UDP and WireGuard.
 const MTU: u32 = 1420;
@@ -26,15 +26,17 @@ pub(super) fn run(hosts: &mut Hosts) -> Result<()> {
             hosts.pod_ips("h3")?[0]
         ),
     )?;
-    hosts.pods_have_mtu(MTU)?;
-    hosts.wg_agrees_with_nodes(&[])?;
-    without_a_key(hosts)?;
-    with_a_foreign_key(hosts)?;
-    without_agent_and_device(hosts)?;
-    behind_nat(hosts)?;
-    capture.has_only_ciphertext()?;
-    after_a_power_cut(hosts)?;
-    removed(hosts)?;
+    let of_h2 = hosts.pod_ips("h2")?[0];
+    hosts.bash("h3", &format!("detach pod bash -c 'flood {of_h2}'"))?;
+    hold(|| hosts.pods_have_mtu(MTU))?;
+    hold(|| hosts.wg_agrees_with_nodes(&[]))?;
+    hold(|| without_a_key(hosts))?;
+    hold(|| with_a_foreign_key(hosts))?;
+    hold(|| without_agent_and_device(hosts))?;
+    hold(|| behind_nat(hosts))?;
+    hold(|| capture.has_only_ciphertext())?;
+    hold(|| after_a_power_cut(hosts))?;
+    hold(|| removed(hosts))?;
     capture.has_only_ciphertext()
 }
 
@@ -107,11 +109,11 @@ fn with_a_foreign_key(hosts: &Hosts) -> Result<()> {
             "-p",
             &renewal,
         ])?;
-        has(
-            &hosts.condition("h2")?,
-            &["h1 publishes the WireGuard key of another node"],
-        )
+        let cause = ["h1 publishes the WireGuard key of another node"];
+        has(&hosts.condition("h2")?, &cause)?;
+        has(&hosts.why(&["-A"])?, &cause)
     })?;
+    cluster.shows(&["get", "events"], &["WireGuardPeerWithForeignKey"])?;
     hosts.wg_agrees_with_nodes(&[])?;
     hosts.pods_have_mtu(MTU)?;
     cluster.corten("h1", &["host", "start", "node-agent"])?;
@@ -145,8 +147,8 @@ fn behind_nat(hosts: &Hosts) -> Result<()> {
             add rule ip6 nat forward ct status dnat accept
             add rule ip6 nat forward udp dport 8471 drop'",
     )?;
-    // A new key ends the session, which would otherwise count as alive for minutes.
-    hosts.rotate_key("h3")?;
+    // A node counts a session as alive for minutes, unless its peer has a new key.
+    WORKERS.iter().try_for_each(|host| hosts.rotate_key(host))?;
     let pair = [
         "h2 and h3 cannot reach each other's WireGuard port",
         EXTERNAL_IP,

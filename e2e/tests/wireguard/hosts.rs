@@ -238,17 +238,21 @@ impl Hosts {
         Ok(())
     }
 
+    /// What `corten why` with `args` prints, whether or not it finds a problem.
+    pub(super) fn why(&self, args: &[&str]) -> Result<String> {
+        let mut why = self
+            .cluster
+            .corten_command("h1", &[&["why"], args].concat())?;
+        let output = why
+            .env("KUBECONFIG", self.cluster.lab().kubeconfig())
+            .output()?;
+        Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
     /// Waits until `corten why` with `args` says each of `parts`.
     pub(super) fn why_says(&self, args: &[&str], parts: &[&str]) -> Result<()> {
         wait("`corten why` names the cause", || {
-            let mut why = self
-                .cluster
-                .corten_command("h1", &[&["why"], args].concat())?;
-            let output = why
-                .env("KUBECONFIG", self.cluster.lab().kubeconfig())
-                .output()?;
-            let said = [output.stdout, output.stderr].concat();
-            corten_e2e::wait::has(&String::from_utf8_lossy(&said), parts)
+            corten_e2e::wait::has(&self.why(args)?, parts)
         })
     }
 
@@ -324,6 +328,7 @@ pub(super) fn wait<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Res
         attempt().map_err(|error| {
             // Each attempt starts programs in a guest, which takes CPU time from what is waited for.
             std::thread::sleep(Duration::from_secs(1));
+            step(&format!("TEMP {what}: {:.300}", format!("{error:#}")));
             format!("{error:#}")
         })
     })
@@ -348,3 +353,25 @@ pub(super) fn is_clean(cluster: &Cluster, host: &str) -> Result<()> {
     ensure!(left.is_empty(), "{host} still has {left:?}");
     Ok(())
 }
+
+// TEMP-BEGIN
+pub(super) fn hold(mut run: impl FnMut() -> Result<()>) -> Result<()> {
+    loop {
+        let Err(error) = run() else { return Ok(()) };
+        let Some(file) = std::env::var_os("WG_HOLD") else {
+            return Err(error);
+        };
+        step(&format!("HOLD {error:#}"));
+        while std::fs::metadata(&file).is_err() {
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        let order = std::fs::read_to_string(&file)?;
+        std::fs::remove_file(&file)?;
+        match order.trim() {
+            "retry" => {}
+            "skip" => return Ok(()),
+            _ => return Err(error),
+        }
+    }
+}
+// TEMP-END

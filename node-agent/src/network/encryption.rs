@@ -148,7 +148,7 @@ impl Encryption {
             has_pod_network: link::exists(&bridge).unwrap_or(false),
         });
         let mut encryption = Self {
-            guard: Guard::new(bridge, config.pods.clone(), config.services.clone()),
+            guard: Guard::new(bridge, &config),
             config,
             network,
             nodes,
@@ -258,6 +258,8 @@ impl Encryption {
             return ignore_absent(std::fs::remove_file(&switch_file)).map_err(unusable);
         }
         if !switch_file.exists() {
+            // On a worker with a kubelet, nothing else creates the directory.
+            std::fs::create_dir_all(&self.config.run_dir).map_err(unusable)?;
             std::fs::write(&switch_file, "").map_err(unusable)?;
         }
         let Some(members) = members else {

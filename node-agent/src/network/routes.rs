@@ -55,6 +55,9 @@ const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 1;
 /// How often routes are reapplied, in case something else changed them or the tunnel's neighbors.
 const RESYNC: Duration = Duration::from_secs(60);
+/// How many rounds may run within one interval of [`Encryption`]. Each of its rounds reads all Nodes and all peers, and
+/// any node can cause one by changing its own Node.
+pub(super) const ROUNDS_PER_INTERVAL: u32 = 5;
 
 /// Keeps this host's routes to other nodes' pods up to date as Nodes are added, removed or change their addresses.
 #[derive(Clone)]
@@ -156,6 +159,7 @@ impl RouteReconciler {
             (applied, encryption) = state;
             has_changed = false;
             let round = encryption.interval();
+            let earliest = round.map(|due| tokio::time::Instant::now() + due / ROUNDS_PER_INTERVAL);
             let retry = retries.next_delay();
             let has_failed = !applied.unrouted.is_empty();
             if !has_failed {
@@ -180,6 +184,9 @@ impl RouteReconciler {
                     Some(name) => drop(changed.insert(name)),
                     None => return,
                 },
+            }
+            if let Some(earliest) = earliest {
+                tokio::time::sleep_until(earliest).await;
             }
         }
     }

@@ -49,7 +49,8 @@ pub(super) fn release() {
 /// The content of a table that drops the TCP packets from which conntrack would make a wrong entry. Those are the packets
 /// of a connection whose entry is just being replaced, and new connections to `moving`. TCP sends them again.
 fn hold(moving: &[IpNet]) -> String {
-    let held = "meta l4proto @held ct state { new, invalid }";
+    let held = "meta l4proto tcp ct state @held";
+    let states = format!("new timeout {HOLD_SECONDS}s, invalid timeout {HOLD_SECONDS}s");
     let untracked = [format!("{held} tcp flags & syn == 0 drop")];
     let mut opening = Vec::new();
     for family in Family::ALL {
@@ -61,7 +62,7 @@ fn hold(moving: &[IpNet]) -> String {
         }
     }
     [
-        format!("  set held {{ type inet_proto; flags timeout; elements = {{ tcp timeout {HOLD_SECONDS}s }}; }}\n"),
+        format!("  set held {{ type ct_state; flags timeout; elements = {{ {states} }}; }}\n"),
         chain("arriving", "prerouting", -150, &untracked),
         chain("own", "output", -150, &untracked),
         chain("opening", "postrouting", 0, &opening),

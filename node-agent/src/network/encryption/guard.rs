@@ -14,7 +14,7 @@ use corten_net::route::{self, Special};
 use corten_net::rule::{self, Rule};
 use ipnet::IpNet;
 
-use super::{DEVICE, Error};
+use super::{DEVICE, EncryptionConfig, Error};
 
 const TABLE: &str = "corten-wireguard";
 /// The priority of the routing rules, the number of the routing table and the metric of the routes that are added for
@@ -28,6 +28,8 @@ pub(super) struct Guard {
     bridge: String,
     pods: Vec<IpNet>,
     services: Vec<IpNet>,
+    /// The UDP port of the device.
+    port: u16,
     /// The script that was last applied, and the generation of the nftables ruleset after that.
     written: Option<(String, u32)>,
 }
@@ -73,12 +75,13 @@ pub(super) fn chain(name: &str, hook: &str, priority: i32, rules: &[String]) -> 
 }
 
 impl Guard {
-    pub(super) fn new(bridge: String, pods: Vec<IpNet>, services: Vec<IpNet>) -> Self {
-        let networks = |cidrs: Vec<IpNet>| cidrs.iter().map(IpNet::trunc).collect();
+    pub(super) fn new(bridge: String, config: &EncryptionConfig) -> Self {
+        let networks = |cidrs: &[IpNet]| cidrs.iter().map(IpNet::trunc).collect();
         Self {
             bridge,
-            pods: networks(pods),
-            services: networks(services),
+            pods: networks(&config.pods),
+            services: networks(&config.services),
+            port: config.port,
             written: None,
         }
     }
@@ -86,13 +89,13 @@ impl Guard {
     /// Makes the host drop all unencrypted pod traffic. A failure of one part of the guard does not keep out the other.
     pub(super) fn enforce(&mut self) -> Result<(), Error> {
         let routing = self.enforce_by_routing();
-        let content = self.reply_chain(None) + &self.dropping_chains();
+        let content = self.reply_chain(None) + &self.loop_chain() + &self.dropping_chains();
         self.write(content).and(routing.map_err(Error::from))
     }
 
     /// Lets unencrypted pod traffic pass by the routes to other nodes. Replies to `tunneled_hosts` are encrypted.
     pub(super) fn permit(&mut self, tunneled_hosts: &BTreeSet<IpAddr>) -> Result<(), Error> {
-        self.write(self.reply_chain(Some(tunneled_hosts)))
+        self.write(self.reply_chain(Some(tunneled_hosts)) + &self.loop_chain())
     }
 
     /// Routes the replies that the nftables table has marked into the device, which must be up.
@@ -165,6 +168,14 @@ impl Guard {
         chain("replies", "prerouting", -150, &rules)
     }
 
+    /// The chain that keeps the device's own packets out of the device, where they would be wrapped again and again. A peer
+    /// chooses its endpoint, and may choose the address of a pod or a Service. The chain runs before SNAT changes the port.
+    fn loop_chain(&self) -> String {
+        let port = self.port;
+        let rule = format!("udp sport {port} oifname \"{DEVICE}\" fib saddr type local drop");
+        chain("loops", "postrouting", 0, &[rule])
+    }
+
     fn dropping_chains(&self) -> String {
         let inside = format!("{{ \"{}\", \"{DEVICE}\", \"lo\" }}", self.bridge);
         let from_inside = format!("iifname {inside} accept");
@@ -184,10 +195,9 @@ impl Guard {
             leaving.push(format!("{ip} saddr {pods} ct state invalid drop"));
         }
         for services in &self.services {
-            leaving.push(format!(
-                "{} daddr {services} drop",
-                Family::of(*services).nft()
-            ));
+            let rule = format!("{} daddr {services} drop", Family::of(*services).nft());
+            destinations.push(rule.clone());
+            leaving.push(rule);
         }
         // Sources are checked before conntrack (-200) sees a packet, destinations before DNAT (-102) changes them, and
         // leaving packets after SNAT (100).

@@ -4,7 +4,7 @@
 //! is reached, so the endpoint of a peer that answers is left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use corten_net::wireguard::{Change, Device, Key};
@@ -37,16 +37,13 @@ impl Endpoints {
         device: &Device,
         now: Instant,
     ) -> Vec<Change> {
-        let hosts = host_addresses(members, device);
         let mut attempts = BTreeMap::new();
         let mut changes = Vec::new();
         for member in members.iter().filter(|member| !member.pods.is_empty()) {
             let Ok(tunnel) = &member.tunnel else { continue };
-            let own_hosts = member.neighbor_addresses.iter();
-            let own_hosts = own_hosts.filter(|ip| hosts.get(*ip) == Some(&tunnel.key));
+            let hosts = member.neighbor_addresses.iter().copied().map(IpNet::from);
             let pods = member.pods.iter().map(IpNet::trunc);
-            let allowed: BTreeSet<IpNet> =
-                pods.chain(own_hosts.map(|ip| IpNet::from(*ip))).collect();
+            let allowed: BTreeSet<IpNet> = pods.chain(hosts).collect();
             let present = device.peers.get(&tunnel.key);
             let last = self.0.get(&tunnel.key);
             let endpoint = match present {
@@ -79,30 +76,6 @@ impl Endpoints {
         self.0 = attempts;
         changes
     }
-}
-
-/// The peer that may use each host address of the members as a source. If several members report one address, it stays
-/// with the peer that has it in `device`, or else nobody gets it.
-fn host_addresses(members: &[Member], device: &Device) -> BTreeMap<IpAddr, Key> {
-    let mut claims = BTreeMap::<IpAddr, Vec<Option<Key>>>::new();
-    for member in members {
-        let key = member.tunnel.as_ref().ok().map(|tunnel| tunnel.key);
-        for ip in &member.neighbor_addresses {
-            claims.entry(*ip).or_default().push(key);
-        }
-    }
-    let owner = |(ip, keys): (IpAddr, Vec<Option<Key>>)| {
-        let has_it = |key: &Key| {
-            let peer = device.peers.get(key);
-            peer.is_some_and(|peer| peer.allowed.contains(&ip.into()))
-        };
-        let key = match keys[..] {
-            [only] => only,
-            _ => keys.into_iter().flatten().find(has_it),
-        };
-        Some((ip, key?))
-    };
-    claims.into_iter().filter_map(owner).collect()
 }
 
 /// The endpoint of a new peer. A node that has replaced its key is first tried where its old key has answered.

@@ -78,8 +78,8 @@ pub(super) struct Member {
     pub(super) pods: Vec<IpNet>,
     /// Whether the node has a pod CIDR that is not accepted.
     pub(super) has_refused_pods: bool,
-    /// The node's addresses that lie in a subnet of this host. Connections that the node's host made to pods over a
-    /// direct route have one of them as their source.
+    /// The node's addresses that lie in a subnet of this host, without doubtful ones. Connections that the node's host
+    /// made to pods over a direct route have one of them as their source.
     pub(super) neighbor_addresses: Vec<IpAddr>,
     /// How to exchange encrypted traffic with the node, or why that is not possible.
     pub(super) tunnel: Result<Tunnel, Cause>,
@@ -143,7 +143,37 @@ pub(super) fn members(nodes: &[Arc<Node>], view: &View<'_>) -> Vec<Member> {
     }
     members.retain(|member| member.has_refused_pods || !member.pods.is_empty());
     members.sort_by(|left, right| left.name.cmp(&right.name));
+    drop_doubtful_addresses(&mut members, view.device.unwrap_or(&Device::default()));
     members
+}
+
+/// Removes the neighbor addresses that may be another machine's, because a node gets the replies to those that it keeps.
+///
+/// A node whose packets come from none of them keeps none. If several nodes report one address, it stays with the peer
+/// that has it in `device`, or else nobody keeps it.
+fn drop_doubtful_addresses(members: &mut [Member], device: &Device) {
+    // A node's peer is found by its pod CIDR, which stays the same when the node replaces its key.
+    let mut peers = BTreeMap::new();
+    for peer in device.peers.values() {
+        peers.extend(peer.allowed.iter().map(|network| (*network, peer)));
+    }
+    let peer_of = |member: &Member| peers.get(&member.pods.first()?.trunc()).copied();
+    let mut claimants = BTreeMap::<IpAddr, usize>::new();
+    for member in members.iter_mut() {
+        let endpoint = peer_of(member).and_then(|peer| peer.endpoint);
+        if endpoint.is_some_and(|endpoint| !member.neighbor_addresses.contains(&endpoint.ip())) {
+            member.neighbor_addresses.clear();
+        }
+        for ip in &member.neighbor_addresses {
+            *claimants.entry(*ip).or_default() += 1;
+        }
+    }
+    for member in members {
+        let peer = peer_of(member);
+        let has_it = |ip: IpAddr| peer.is_some_and(|peer| peer.allowed.contains(&ip.into()));
+        let addresses = &mut member.neighbor_addresses;
+        addresses.retain(|ip| claimants[ip] == 1 || has_it(*ip));
+    }
 }
 
 /// The key and the announcement of each node that publishes a key, by the node's name. Of several nodes with one key,

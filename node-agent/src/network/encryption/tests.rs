@@ -23,7 +23,7 @@ fn config(directory: &std::path::Path) -> EncryptionConfig {
         port: 8471,
         mtu: 1440,
         data_dir: directory.to_owned(),
-        run_dir: directory.to_owned(),
+        run_dir: directory.join("run"),
     }
 }
 
@@ -366,20 +366,27 @@ fn a_silent_peer_is_tried_at_each_address_and_one_that_answers_is_left_alone() {
 }
 
 #[test]
-fn a_node_that_reports_the_address_of_another_does_not_get_it() {
+fn a_node_that_reports_the_address_of_another_machine_does_not_get_it() {
     let taken = json!([{"type": "InternalIP", "address": "192.0.2.3"}]);
-    let nodes = [
-        with_addresses(keyed(2, Phase::Starting), taken),
-        keyed(3, Phase::Starting),
-    ];
-    let mut device = device(&[2, 3]);
+    let thief = with_addresses(keyed(2, Phase::Starting), taken);
+    let kept = |nodes: &[Node], device: &Device| -> Vec<usize> {
+        let found = members_in("192.0.2.1/24", nodes, device).into_iter();
+        found.map(|node| node.neighbor_addresses.len()).collect()
+    };
+    // The thief's packets come from its real address. The other machine need not be a node.
+    assert_eq!(kept(std::slice::from_ref(&thief), &device(&[2])), [0]);
+    assert_eq!(kept(&[thief.clone(), node(3, None)], &device(&[2])), [0, 1]);
+    // Nothing tells the two apart.
+    assert_eq!(kept(&[thief.clone(), node(3, None)], &device(&[])), [0, 0]);
+
+    let mut device = device(&[3]);
     let own = device.peers.entry(key_of(3).public).or_default();
     own.allowed.insert(net("192.0.2.3/32"));
-    let found = members_in("192.0.2.1/24", &nodes, &device);
-    assert_eq!(
-        Endpoints::default().changes(&found, &device, Instant::now()),
-        []
-    );
+    let new = PrivateKey::from_seed(&[99; 32], "n3").expect("a key");
+    for key in [key_of(3), new] {
+        let owner = node(3, Some(announce(&key, Phase::Starting)));
+        assert_eq!(kept(&[thief.clone(), owner], &device), [0, 1]);
+    }
 }
 
 #[test]

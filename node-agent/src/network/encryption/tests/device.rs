@@ -212,8 +212,9 @@ fn faults_and_nat_never_expose_pod_traffic() {
 fn behind_nat(mesh: &Mesh) {
     mesh.router.sh("nft 'add table bridge wall; add chain bridge wall forward { type filter hook forward priority 0; }
         add rule bridge wall forward ip6 saddr { fd00::1, fd00::2 } ip6 daddr { fd00::1, fd00::2 } drop'");
-    // A new key ends the session, which would otherwise count as alive for minutes.
+    // A node counts a session as alive for minutes, unless its peer has a new key.
     rotate_key(mesh, 1);
+    rotate_key(mesh, 2);
     let problem = Problem {
         node: "n2".to_owned(),
         cause: Cause::NoHandshake,

@@ -9,7 +9,9 @@ use std::process::Command;
 use corten_client::cache::CacheOptions;
 use corten_net::namespace;
 
+use super::mesh::{Mesh, until};
 use super::*;
+use crate::network::routes::ROUNDS_PER_INTERVAL;
 use crate::network::{NetworkConfig, mtu};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,10 +68,12 @@ impl Hosts {
         node.connect("eth0", &pod);
         node.sh("ip link set lo up; ip address add 192.0.2.1/24 dev u0; ip route add default via 192.0.2.2
             ip link add br0 up type bridge; ip link set eth0 master br0; ip address add 10.244.1.1/24 dev br0
+            ip address add 10.96.0.10 dev lo
             sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.u0.rp_filter=0");
         pod.sh("ip address add 10.244.1.5/24 dev eth0; ip route add default via 10.244.1.1");
         gateway.sh(
             "ip address add 192.0.2.2/24 dev u0; ip route add 10.244.1.0/24 via 192.0.2.1
+            ip route add 10.96.0.10 via 192.0.2.1
             for ip in 10.244.2.5 10.96.0.5; do ip address add $ip dev lo; done",
         );
         Self { node, pod, gateway }
@@ -86,11 +90,16 @@ impl Hosts {
         .map(|(sender, from, to)| passes(sender, &self.gateway, [from, to], [from, "192.0.2.2"]))
     }
 
-    /// Whether the node gets what the gateway sends from a pod's address, and to an address of the pod network.
-    fn entering(&self) -> [bool; 2] {
+    /// Whether the node gets what the gateway sends from a pod's address, to an address of the pod network, and to the
+    /// address of a Service.
+    fn entering(&self) -> [bool; 3] {
         let open = ["192.0.2.2", "192.0.2.1"];
-        [["10.244.2.5", "192.0.2.1"], ["192.0.2.2", "10.244.1.1"]]
-            .map(|addresses| passes(&self.gateway, &self.node, addresses, open))
+        [
+            ["10.244.2.5", "192.0.2.1"],
+            ["192.0.2.2", "10.244.1.1"],
+            ["192.0.2.2", "10.96.0.10"],
+        ]
+        .map(|addresses| passes(&self.gateway, &self.node, addresses, open))
     }
 }
 
@@ -143,7 +152,7 @@ impl Routes for Recorded {
 fn a_node_without_a_device_is_not_ready_and_neither_sends_nor_accepts_pod_traffic() {
     let hosts = Hosts::new();
     let node = &hosts.node;
-    assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 2]));
+    assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 3]));
 
     let directory = tempfile::tempdir().expect("a directory");
     PrivateKey::create(&directory.path().join(KEY_FILE), "n1").expect("a key");
@@ -167,7 +176,7 @@ fn a_node_without_a_device_is_not_ready_and_neither_sends_nor_accepts_pod_traffi
     );
     assert_eq!(
         (hosts.leaving(), hosts.entering()),
-        ([false; 3], [false; 2])
+        ([false; 3], [false; 3])
     );
 
     node.sh("nft flush ruleset");
@@ -186,13 +195,83 @@ fn a_node_without_a_device_is_not_ready_and_neither_sends_nor_accepts_pod_traffi
     node.sh("ip route add 10.244.2.0/24 via 192.0.2.2");
     assert_eq!(
         (hosts.leaving(), hosts.entering()),
-        ([false; 3], [false; 2])
+        ([false; 3], [false; 3])
     );
 
     node.run(remove).expect("removed");
-    assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 2]));
+    assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 3]));
     let left = node.sh("ip rule; ip route show table all; ip link; nft list tables");
     assert!(!left.contains("8471") && !left.contains("corten"), "{left}");
+}
+
+// A veth pair stands for the device.
+#[test]
+fn the_devices_own_packets_never_enter_it_but_those_of_a_pod_with_its_port_do() {
+    let Hosts { node, pod, gateway } = Hosts::new();
+    node.connect(DEVICE, &gateway);
+    node.sh("ip route add 10.244.2.0/24 dev corten-wg
+        nft 'add table ip t
+            add chain ip t out { type nat hook output priority -100; }
+            add chain ip t post { type nat hook postrouting priority 100; }
+            add rule ip t out ip daddr 10.96.0.5 dnat to 10.244.2.5
+            add rule ip t post ct status dnat masquerade fully-random'");
+    gateway.sh("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.corten-wg.rp_filter=0");
+    let listener = gateway.run(|| UdpSocket::bind("0.0.0.0:9000"));
+    let listener = listener.expect("a socket");
+    listener.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    let first_to_arrive = || {
+        for (sender, to, text) in [
+            (&node, "10.244.2.5", "device"),
+            (&node, "10.96.0.5", "device"),
+            (&pod, "10.244.2.5", "pod"),
+        ] {
+            let socket = sender.run(|| UdpSocket::bind("0.0.0.0:8471"));
+            // The kernel tells the sender that it has dropped the packet.
+            let _ = socket
+                .expect("the port")
+                .send_to(text.as_bytes(), (to, 9000));
+        }
+        let mut text = [0; 8];
+        let length = listener.recv(&mut text).expect("a datagram");
+        String::from_utf8_lossy(&text[..length]).into_owned()
+    };
+    let mut guard = Guard::new("br0".to_owned(), &config("/nonexistent".as_ref()));
+    node.run(|| guard.permit(&BTreeSet::new()))
+        .expect("a table");
+    assert_eq!(first_to_arrive(), "pod");
+    node.run(|| guard.enforce()).expect("a table");
+    assert_eq!(first_to_arrive(), "pod");
+    node.sh("nft flush chain inet corten-wireguard loops");
+    assert_eq!(first_to_arrive(), "device");
+}
+
+#[test]
+fn a_switch_begins_without_a_run_directory_and_a_node_cannot_speed_up_its_rounds() {
+    let mut mesh = Mesh::new(false);
+    mesh.start_agent(1, true);
+    until("the agent reports", || mesh.state(1).is_some());
+    assert!(
+        mesh.host(1)
+            .directory
+            .path()
+            .join("run")
+            .join(SWITCH_FILE)
+            .exists()
+    );
+
+    let begin = Instant::now();
+    let before = mesh.rounds(1);
+    for change in 0..500 {
+        mesh.edit(2, |node| {
+            let annotations = node.metadata.annotations.get_or_insert_default();
+            annotations.insert(rules::ANNOTATION.to_owned(), change.to_string());
+            true
+        });
+        std::thread::sleep(Duration::from_millis(4));
+    }
+    let rounds = mesh.rounds(1) - before;
+    let allowed = (begin.elapsed().as_secs() + 2) * u64::from(ROUNDS_PER_INTERVAL);
+    assert!(rounds <= allowed, "{rounds} rounds");
 }
 
 #[test]

@@ -42,9 +42,10 @@ pub(super) struct Host {
     pub(super) node: Namespace,
     pub(super) pod: Namespace,
     pub(super) ip: IpAddr,
-    directory: tempfile::TempDir,
+    pub(super) directory: tempfile::TempDir,
     agent: Option<(Shutdown, JoinHandle<()>)>,
     report: Arc<Mutex<Report>>,
+    rounds: Arc<AtomicU64>,
 }
 
 pub(super) struct Mesh {
@@ -120,6 +121,7 @@ impl Mesh {
                 directory,
                 agent: None,
                 report: Arc::default(),
+                rounds: Arc::default(),
             });
         }
         let nodes = Cache::fixed(nodes, CacheOptions::all());
@@ -138,6 +140,11 @@ impl Mesh {
     /// What the agent of a node has last reported.
     pub(super) fn report(&self, number: usize) -> Report {
         self.host(number).report.lock().clone()
+    }
+
+    /// How many rounds the agent of a node has reported.
+    pub(super) fn rounds(&self, number: usize) -> u64 {
+        self.host(number).rounds.load(Ordering::Relaxed)
     }
 
     pub(super) fn state(&self, number: usize) -> Option<State> {
@@ -193,6 +200,7 @@ impl Mesh {
             routes,
             stop: stop.clone(),
             report: Arc::clone(&host.report),
+            rounds: Arc::clone(&host.rounds),
             writing: Arc::clone(&self.writing),
         };
         let path = host.node.path();
@@ -256,6 +264,7 @@ struct Agent {
     routes: RouteReconciler,
     stop: Shutdown,
     report: Arc<Mutex<Report>>,
+    rounds: Arc<AtomicU64>,
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -282,6 +291,7 @@ impl Agent {
                 };
                 edit(&self.routes.nodes, &self.writing, &self.routes.node, apply).await;
                 *self.report.lock() = report;
+                self.rounds.fetch_add(1, Ordering::Relaxed);
             }
         };
         tokio::join!(
@@ -348,7 +358,8 @@ impl Traffic {
         let count = Arc::clone(&echoes);
         let is_over = Arc::clone(&self.is_over);
         let send = |from: &mut TcpStream, to: &mut TcpStream| {
-            to.set_read_timeout(Some(TIMEOUT))?;
+            // It is shorter than the wait for echoes, whose failure could not name the connection.
+            to.set_read_timeout(Some(TIMEOUT / 2))?;
             from.write_all(MARKER.as_bytes())?;
             to.read_exact(&mut [0; MARKER.len()])
         };
