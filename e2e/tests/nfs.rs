@@ -59,7 +59,9 @@ impl Site {
         ];
         guests.iter_mut().try_for_each(Guest::power_on)?;
         cluster.init("h1", &[])?;
-        cluster.push(&web("1"), "web:1")?;
+        let mut image = web("1");
+        image.programs.push("/usr/bin/flock");
+        cluster.push(&image, "web:1")?;
         guests.iter_mut().try_for_each(Guest::wait_until_up)?;
         let server = address_of(&cluster, NAS)?;
         let site = Self {

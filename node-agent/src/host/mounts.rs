@@ -1,6 +1,7 @@
 //! What is mounted where, as this process sees it, and how to remove directories without deleting through a mount.
 
-pub(crate) mod remote;
+pub(crate) mod nfs_table;
+mod remote;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,6 +12,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
+/// The mount table of the current thread.
+const TABLE: &str = "/proc/thread-self/mountinfo";
 /// The most passes that `unmount_tree` makes before it returns an error. A mount that is hidden by a mount on a parent
 /// directory can be unmounted only in a later pass. The passes run out only if mounts are hidden many levels deep, or
 /// if somebody keeps mounting.
@@ -40,7 +43,7 @@ impl Mount {
 
 /// All mounts that this thread sees.
 fn table() -> io::Result<Vec<Mount>> {
-    let text = std::fs::read("/proc/thread-self/mountinfo")?;
+    let text = std::fs::read(TABLE)?;
     let lines = text.split(|byte| *byte == b'\n');
     Ok(lines.filter_map(Mount::parse).collect())
 }
@@ -184,7 +187,7 @@ pub fn is_file_system(dir: &Path) -> bool {
 /// cannot be resolved.
 pub fn describe(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok()?;
-    let table = std::fs::read("/proc/thread-self/mountinfo").ok()?;
+    let table = std::fs::read(TABLE).ok()?;
     describe_in(&String::from_utf8_lossy(&table), &path)
 }
 
@@ -219,7 +222,7 @@ pub struct MountPropagation {
 /// The propagation type of the mount that contains `path`.
 pub fn propagation_of(path: &Path) -> std::io::Result<MountPropagation> {
     let path = path.canonicalize()?;
-    let table = std::fs::read("/proc/thread-self/mountinfo")?;
+    let table = std::fs::read(TABLE)?;
     propagation_in(&String::from_utf8_lossy(&table), &path)
         .ok_or_else(|| std::io::Error::other(format!("{} is on no mount", path.display())))
 }

@@ -68,7 +68,7 @@ pub(super) async fn mounted(shared: &Shared, paths: Vec<PathBuf>) -> Vec<(PathBu
         return Vec::new();
     }
     let kubelet_dir = shared.context.paths.kubelet_dir.clone();
-    let found = tasks::blocking(move || mounts::remote::nfs_shares(paths, &kubelet_dir));
+    let found = tasks::blocking(move || mounts::nfs_table::shares(paths, &kubelet_dir));
     found.await.unwrap_or_default()
 }
 
