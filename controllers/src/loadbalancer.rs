@@ -224,10 +224,13 @@ impl Controller for LoadBalancers {
 
     fn plan(&self, view: &View, now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
-        let outcomes = assign::assign(view);
+        let outcomes = assign::assign(view, now);
         write::leases(&mut plan, &outcomes, view);
         for (request, outcome) in &outcomes {
             write::status(&mut plan, request, outcome, now);
+            if let Some(end) = request.paused_until(now) {
+                plan.requeue(end.duration_since(now).unsigned_abs());
+            }
         }
         for service in &view.services {
             if !request::is_ours(service, self.require_class) {

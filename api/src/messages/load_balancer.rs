@@ -53,6 +53,8 @@ pub enum NoAddress<'a> {
         /// The name of the address pool that the Service asks for.
         pool: &'a str,
     },
+    /// Another controller has removed the addresses that the built-in load balancer gave to the Service.
+    Contested,
 }
 
 impl fmt::Display for NoAddress<'_> {
@@ -85,6 +87,10 @@ impl fmt::Display for NoAddress<'_> {
             Self::PoolExhausted { pool } => write!(
                 f,
                 "pool {pool} has no free address of the Service's IP family"
+            ),
+            Self::Contested => f.write_str(
+                "another controller has removed the addresses that Corten assigned; \
+                 if that is a load balancer such as MetalLB, set load_balancer_require_class",
             ),
         }
     }

@@ -383,6 +383,12 @@ impl Subject<'_> {
                     self.object
                         .patch(&json!({"spec": {"loadBalancerIP": null}})),
                 )
+            } else if message == NoAddress::Contested.to_string() {
+                cause.fix(
+                    "On a server, leave the Services without a class to the other load balancer.",
+                    "corten config set roles.controllers.load_balancer_require_class=true"
+                        .to_owned(),
+                )
             } else if let Some(pool) = NoAddress::pool(message) {
                 let pools = ObjectRef::new("", "ConfigMap", "kube-system", POOLS_CONFIG_MAP);
                 cause.fix(

@@ -11,6 +11,7 @@ use corten_api::rules::load_balancer::{self, CLASS_L2, NODE_ADDRESSES, POOL, POO
 use corten_api::rules::{ingress, node};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
 use super::pool::Pool;
@@ -97,7 +98,7 @@ impl NodeInfo {
     }
 }
 
-pub(super) fn assign(view: &View) -> Vec<(&Request, Outcome)> {
+pub(super) fn assign(view: &View, now: Timestamp) -> Vec<(&Request, Outcome)> {
     let is_confined = view.nodes.iter().any(|node| node.has_ingress_label);
     let mut assigner = Assigner {
         view,
@@ -147,7 +148,7 @@ pub(super) fn assign(view: &View) -> Vec<(&Request, Outcome)> {
         )
     });
     let decide = |request| {
-        let outcome = assigner.decide(request);
+        let outcome = assigner.decide(request, now);
         (request, outcome.unwrap_or_else(Outcome::Pending))
     };
     requests.into_iter().map(decide).collect()
@@ -187,7 +188,10 @@ fn addresses_on(nodes: &[&NodeInfo], count_max: usize, request: &Request) -> Vec
 }
 
 impl<'a> Assigner<'a> {
-    fn decide(&mut self, request: &'a Request) -> Result<Outcome, String> {
+    fn decide(&mut self, request: &'a Request, now: Timestamp) -> Result<Outcome, String> {
+        if request.paused_until(now).is_some() {
+            return Err(NoAddress::Contested.to_string());
+        }
         if request.ports.len() > PORTS_MAX {
             return Err(format!("the Service has more than {PORTS_MAX} ports"));
         }

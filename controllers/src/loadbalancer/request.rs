@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use corten_api::messages::load_balancer::NoAddress;
 use corten_api::rules::ip::{Family, cluster_ips};
 use corten_api::rules::load_balancer::{CLASS_L2, condition};
 use corten_api::rules::{ConditionStatus, MetaExt};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
 
 /// A `loadBalancerClass` that you set on a LoadBalancer Service. The Service is served on the nodes' own addresses,
@@ -21,6 +23,9 @@ const SHARING_KEY: &str = "corten.dev/shared-address";
 /// The longest `loadBalancerIP` that is accepted, in bytes. No valid address is longer, and every plan parses the
 /// field.
 const IP_BYTES_MAX: usize = 64;
+/// The pause before a Service gets addresses again after another controller has removed them. MetalLB removes all
+/// addresses that are not its own, also if it has none to give. Without a pause, both would write as fast as they can.
+const CONTESTED_PAUSE: SignedDuration = SignedDuration::from_mins(1);
 
 /// A Service port's number and protocol, such as `TCP`.
 pub(super) type Port = (i32, String);
@@ -84,6 +89,24 @@ impl Request {
             .load_balancer_ip
             .as_deref()
             .filter(|text| !text.is_empty())
+    }
+
+    /// Until when the Service must get no address, because another controller has removed the last ones. `None` if it
+    /// may get one `now`. Only a Service without a class can belong to two load balancers.
+    pub(super) fn paused_until(&self, now: Timestamp) -> Option<Timestamp> {
+        if self.spec.load_balancer_class.is_some() || !self.current.is_empty() {
+            return None;
+        }
+        let ready = condition(&self.service)?;
+        let removed_at = if ready.status == ConditionStatus::True {
+            now
+        } else if ready.message == NoAddress::Contested.to_string() {
+            ready.last_transition_time.0
+        } else {
+            return None;
+        };
+        let end = removed_at.checked_add(CONTESTED_PAUSE).ok();
+        end.filter(|end| now < *end)
     }
 
     /// Whether an earlier plan granted `port` to the Service on its current addresses.

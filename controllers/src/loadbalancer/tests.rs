@@ -25,6 +25,7 @@ struct Cluster {
     /// Whether to report the normally ready nodes as not ready.
     is_down: bool,
     require_class: bool,
+    now: Timestamp,
     /// The controller's record of recently used addresses, which is kept from one plan to the next.
     recent: Cell<Option<Recent>>,
 }
@@ -86,7 +87,7 @@ impl Cluster {
             leases: cache(&self.leases),
             recent: Mutex::new(recent.unwrap_or_else(|| Recent::new(Instant::now()))),
         };
-        let plan = controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH);
+        let plan = controller.plan(&controller.view(&()), self.now);
         self.recent.set(Some(controller.recent.into_inner()));
         plan
     }
@@ -291,6 +292,24 @@ fn other_implementations_keep_their_services() {
     cluster.require_class = true;
     cluster.expect(&["", NODES, "192.0.2.10", ""]);
     assert!(cluster.leases.is_empty());
+}
+
+/// MetalLB clears the status of a Service for which it has no address.
+#[test]
+fn addresses_that_another_controller_has_removed_return_only_after_a_pause() {
+    let mut cluster = Cluster::default();
+    cluster.add(1)["spec"]["loadBalancerClass"] = json!("corten.dev/node");
+    cluster.add(2);
+    cluster.expect(&[NODES, NODES]);
+    for service in &mut cluster.services {
+        service["status"]["loadBalancer"] = json!({});
+    }
+    cluster.expect(&[NODES, "!another controller"]);
+    cluster.now += Duration::from_secs(59);
+    cluster.expect(&[NODES, "!another controller"]);
+    assert_eq!(cluster.plan().requeue_after, Some(Duration::from_secs(1)));
+    cluster.now += Duration::from_secs(1);
+    cluster.expect(&[NODES, NODES]);
 }
 
 #[test]
