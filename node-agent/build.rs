@@ -1,8 +1,8 @@
 //! Builds the supervisor binary that the agent embeds, optimised for size in every profile: docs/decisions/0013. Cargo
-//! cannot embed one binary in another, so this runs a nested cargo.
+//! cannot embed one binary in another, so this runs a nested cargo. It also builds the program of gVisor's pause containers.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn main() {
@@ -39,7 +39,7 @@ fn main() {
     // replace the shared file, and this script would not run again.
     let binary = own.join("corten-supervisor");
     std::fs::copy(
-        out.join(target).join("supervisor/corten-supervisor"),
+        out.join(&target).join("supervisor/corten-supervisor"),
         &binary,
     )
     .expect("the supervisor's binary can be copied");
@@ -47,4 +47,32 @@ fn main() {
         "cargo::rustc-env=CORTEN_SUPERVISOR_BINARY={}",
         binary.display()
     );
+    build_pause(&variable("RUSTC"), &target, &own.join("pause"));
+}
+
+/// Compiles the program of gVisor's pause containers to `binary`. It has no dependencies, so it needs no cargo.
+fn build_pause(rustc: &str, target: &str, binary: &Path) {
+    let options = [
+        "opt-level=s",
+        "panic=abort",
+        "strip=symbols",
+        "relocation-model=static",
+        "link-arg=-nostdlib",
+        "link-arg=-static",
+    ];
+    let status = Command::new(rustc)
+        .args([
+            "supervisor/pause/main.rs",
+            "--edition=2024",
+            "--target",
+            target,
+        ])
+        .args(options.map(|option| format!("-C{option}")))
+        .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
+        .arg("-o")
+        .arg(binary)
+        .status()
+        .expect("rustc can be started");
+    assert!(status.success(), "the pause program was not built");
+    println!("cargo::rustc-env=CORTEN_PAUSE_BINARY={}", binary.display());
 }

@@ -25,7 +25,7 @@ fn pods_behave_as_guides_say() {
     let cluster = Cluster::start("pods", 1, 1).expect("cluster");
     cluster.push(&web("1"), "web:1").expect("image");
     cluster.push(&tools("1"), "tools:1").expect("image");
-    let steps: [fn(&Cluster) -> Result<()>; 7] = [
+    let steps: [fn(&Cluster) -> Result<()>; 8] = [
         failing::run,
         probes::run,
         stopping::run,
@@ -33,10 +33,18 @@ fn pods_behave_as_guides_say() {
         volumes::run,
         security::run,
         debug::run,
+        an_ignored_bandwidth_limit_is_reported,
     ];
     for run in steps {
         run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
     }
+}
+
+fn an_ignored_bandwidth_limit_is_reported(cluster: &Cluster) -> Result<()> {
+    let annotation = "--annotations=kubernetes.io/egress-bandwidth=1M";
+    cluster.kubectl(&["run", "slow", "--image=registry.test/web:1", annotation])?;
+    let expected = ["BandwidthNotLimited", "egress-bandwidth"];
+    cluster.shows(&["events", "--for=pod/slow"], &expected)
 }
 
 /// Creates the objects in `manifest` with kubectl. Fails with kubectl's error.

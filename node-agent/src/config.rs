@@ -59,7 +59,8 @@ pub struct Config {
     /// How many seconds a small write to the data directory, the kubelet directory or the pods' log directory may take.
     /// After that the disk counts as not answering, and the node is not ready until the write returns.
     pub disk_timeout_seconds: std::num::NonZeroU32,
-    /// Further OCI runtimes: the executable for each handler name that a RuntimeClass can give.
+    /// Further OCI runtimes: the executable for each handler name that a RuntimeClass can give. An executable whose
+    /// file name begins with `runsc` is taken for gVisor, and gets one sandbox for each pod.
     pub runtime_handlers: BTreeMap<String, PathBuf>,
     /// The executable of the supervisor, the small process that runs beside each container. If empty, the one embedded
     /// in the node agent is used.
@@ -171,6 +172,14 @@ pub struct Config {
     pub log_max_files: usize,
     /// The CPU that is reserved for the host and not allocatable to pods, in thousandths of a core.
     pub reserved_cpu_milli: i64,
+    /// The CPUs that are reserved for the host, as a list such as `0-1,8`. No container gets them for itself. If set,
+    /// their number replaces `reserved_cpu_milli`. The kubelet calls this `reservedSystemCPUs`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved_cpus: Option<String>,
+    /// `static` to give exclusive CPUs to the containers of Guaranteed pods that request whole CPUs. That needs
+    /// `reserved_cpus` or `reserved_cpu_milli`. Default: `none`.
+    #[serde(skip_serializing_if = "CpuManagerPolicy::is_none")]
+    pub cpu_manager_policy: CpuManagerPolicy,
     /// The memory that is reserved for the host and not allocatable to pods, in bytes. `eviction_memory_bytes` is
     /// reserved in addition.
     pub reserved_memory_bytes: i64,
@@ -210,6 +219,24 @@ pub enum CloudProvider {
 
 impl CloudProvider {
     /// Whether there is no cloud controller manager.
+    pub fn is_none(&self) -> bool {
+        *self == Self::None
+    }
+}
+
+/// The kubelet's `cpuManagerPolicy`: whether containers can get CPUs for themselves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CpuManagerPolicy {
+    /// All containers may run on all CPUs.
+    #[default]
+    None,
+    /// The containers of Guaranteed pods that request whole CPUs get exclusive ones.
+    Static,
+}
+
+impl CpuManagerPolicy {
+    /// Whether all containers may run on all CPUs.
     pub fn is_none(&self) -> bool {
         *self == Self::None
     }
@@ -328,6 +355,8 @@ impl Default for Config {
             log_max_bytes: 10 << 20,
             log_max_files: 5,
             reserved_cpu_milli: 0,
+            reserved_cpus: None,
+            cpu_manager_policy: CpuManagerPolicy::None,
             reserved_memory_bytes: 0,
             eviction_memory_bytes: 100 << 20,
             pressure_disk_percent: 10,

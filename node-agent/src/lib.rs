@@ -10,6 +10,7 @@
 //! worker            performs the actions of one pod
 //! testing           simple services for tests
 //! volumes, devices  volumes, CSI and the local driver; device plugins and claims
+//! cpus              the CPU manager
 //! images, network   the image store; the pod network
 //! api               the cluster's API as the agent uses it
 //! stats             resource usage and metrics
@@ -28,6 +29,7 @@ pub mod agent;
 pub mod api;
 pub mod config;
 pub mod container;
+pub mod cpus;
 pub mod devices;
 pub mod fence;
 mod fs_calls;

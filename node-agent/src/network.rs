@@ -319,6 +319,10 @@ impl From<IpamError> for NetworkError {
 
 #[async_trait]
 impl PodNetwork for BridgeNetwork {
+    fn ignores_bandwidth(&self) -> bool {
+        true
+    }
+
     async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool {
         has_policies(sandbox_id, ips).await
     }

@@ -26,7 +26,7 @@ pub use images::{
     PullPolicy, PullProgress, PullSecret,
 };
 pub use network::{
-    CNI_NOT_INITIALIZED, NetworkError, NetworkRequest, PodIps, PodNetwork, Resolver,
+    CNI_NOT_INITIALIZED, NetworkError, NetworkRequest, PodIps, PodNetwork, Resolver, bandwidth_key,
 };
 
 /// Identifies one pod for logs, directories and clean-up, even after the Pod object is gone.
@@ -319,6 +319,8 @@ pub struct PodView {
     pub host_network: bool,
     /// The path of the pod's network namespace. `None` for `hostNetwork` pods and before the sandbox exists.
     pub netns: Option<PathBuf>,
+    /// The directory of the pod's pause container, if the pod runs in a gVisor sandbox.
+    pub gvisor: Option<PathBuf>,
     pub pod_ips: PodIps,
     /// Init, ephemeral and app containers.
     pub containers: Vec<ContainerView>,

@@ -4,10 +4,12 @@
 
 mod adopt;
 pub mod context;
+mod cpus;
 mod effects;
 mod env_files;
 mod exit;
 mod file_systems;
+mod gvisor;
 mod image_volumes;
 mod inputs;
 mod layout;
@@ -16,6 +18,7 @@ pub mod pause;
 mod policy_gate;
 mod publish;
 mod resize;
+mod sandbox;
 mod shares;
 mod start;
 mod subpath;
@@ -33,7 +36,7 @@ use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::devices::PodHealth;
 use crate::pod::{Action, Event, PodMachine, Termination};
@@ -153,6 +156,8 @@ pub(crate) struct Shared {
     stopping: CancellationToken,
     /// What the pod's owner has been told about its NFS shares. It is locked during a check of the shares.
     share_report: tokio::sync::Mutex<shares::Reported>,
+    /// Set while the pod's gVisor sandbox is watched. Dropping it ends the watch.
+    gvisor_watch: Mutex<Option<DropGuard>>,
     /// When and why an image volume last failed.
     image_volume_failure: Mutex<Option<(std::time::Instant, crate::traits::VolumeError)>>,
 }
@@ -225,6 +230,7 @@ fn spawn(
         reading: tokio::sync::Semaphore::new(READERS_MAX),
         stopping: CancellationToken::new(),
         share_report: tokio::sync::Mutex::default(),
+        gvisor_watch: Mutex::default(),
         image_volume_failure: Mutex::default(),
     });
     let first = match refusal {
@@ -269,8 +275,11 @@ impl Worker {
         refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let now = self.shared.context.now();
-            if let Event::Updated(pod) = &event {
-                layout::write_record(&self.shared, pod);
+            match &event {
+                Event::Updated(pod) => layout::write_record(&self.shared, pod),
+                // The watch begins only now, so that the news of a sandbox's death cannot overtake that of its start.
+                Event::SandboxReady { .. } => gvisor::watch(&self.shared),
+                _ => {}
             }
             let attempts = self.machine.restart_all.first_attempts.clone();
             let actions = self.machine.step(event, now);

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use corten_api::rules::sysctls::Setting;
-use corten_node_agent::cgroup::ContainerStats;
 use corten_node_agent::container::runtime::{
     Container, ContainerRuntime, ExecOutput, RuntimeError, StartOutcome, StartRequest,
 };
@@ -306,8 +305,8 @@ impl ContainerRuntime for Kernel {
         Ok(())
     }
 
-    fn stats(&self, _: &Container) -> ContainerStats {
-        ContainerStats::default()
+    fn is_gvisor(&self, _: &str) -> bool {
+        false
     }
 }
 

@@ -65,6 +65,13 @@ impl Cluster {
         Ok(command)
     }
 
+    /// Gives the kubelet further `settings`, a `KubeletConfiguration` in YAML. They apply from its next start.
+    pub fn configure_kubelet(&self, settings: &str) -> Result<()> {
+        let home = self.layout("h2")?.root.join(KUBELET_HOME);
+        let file = home.join("conf.d/test.conf");
+        Ok(corten_base::pki::write_public(&file, settings)?)
+    }
+
     /// Starts the lab on [`Network::Kubelet`], with the kubelet that is called `program` on the `PATH`.
     pub fn run_with_kubelet(mut self, program: &str) -> Result<Self> {
         self.init(

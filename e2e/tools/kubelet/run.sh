@@ -55,6 +55,10 @@ restrict_oom_score_adj = true
 disable_apparmor = true
 cni = { bin_dir = "/usr/lib/cni", conf_dir = "$cni" }
 registry = { config_path = "$registries" }
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runsc]
+runtime_type = "io.containerd.runsc.v1"
 END
 cat > conf.d/shared-machine.conf <<END
 apiVersion: kubelet.config.k8s.io/v1beta1

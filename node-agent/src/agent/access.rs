@@ -9,15 +9,14 @@ use corten_base::shutdown::Shutdown;
 use super::Workers;
 use crate::container::runtime::{Container, RuntimeError, container_of};
 use crate::server::access::{AccessError, PodAccess};
-use crate::stats::usage::rates::{self, Rates};
-use crate::stats::usage::{self, Extra, NodeUsage};
+use crate::stats::usage::{self, Extra, NodeUsage, Samples, rates, sandboxed};
 use crate::traits::{PodView, StreamRequest, StreamSession};
 use crate::worker::context::NodeContext;
 
 pub(super) struct Access {
     pub(super) context: Arc<NodeContext>,
     pub(super) workers: Workers,
-    pub(super) rates: Arc<Rates>,
+    pub(super) samples: Arc<Samples>,
     /// Limits how many threads read resource usage at once. The threads hold the permits themselves, because they
     /// outlive a cancelled request.
     pub(super) readers: Arc<tokio::sync::Semaphore>,
@@ -33,7 +32,7 @@ impl Access {
                 usage::sample(
                     &context.paths,
                     &context.cgroups,
-                    &access.rates,
+                    &access.samples.rates,
                     &access.pods(),
                 );
             };
@@ -44,6 +43,15 @@ impl Access {
                 () = shutdown.wait() => return,
                 () = tokio::time::sleep(rates::INTERVAL) => {}
             }
+        }
+    }
+
+    /// Asks gVisor for the usage of the containers in its sandboxes periodically. Never returns.
+    pub(super) async fn sample_sandboxes(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(sandboxed::INTERVAL).await;
+            let usage = &self.samples.sandboxed;
+            usage.sample(&self.context.paths, &self.pods()).await;
         }
     }
 
@@ -135,7 +143,7 @@ impl PodAccess for Access {
 
     async fn usage(&self, extra: Extra) -> NodeUsage {
         let context = self.context.clone();
-        let rates = self.rates.clone();
+        let samples = self.samples.clone();
         let pods = self.pods();
         let mut asked = Vec::new();
         for view in &pods {
@@ -151,7 +159,7 @@ impl PodAccess for Access {
                 &context.node_name,
                 &context.paths,
                 &context.cgroups,
-                &rates,
+                &samples,
                 &disks.by_uid,
                 &pods,
                 extra,

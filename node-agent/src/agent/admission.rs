@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use super::allocation::Allocator;
 use crate::container::spec::apparmor;
+use crate::cpus::CpuManager;
 use crate::devices::Resources;
 use crate::host::pressure::Pressures;
 use crate::node::NodeReporter;
@@ -92,6 +93,7 @@ impl Admission {
                 pressures: *self.pressures.borrow(),
                 sysctls: &self.context.sysctls,
                 apparmor: self.context.host.apparmor,
+                cpus: self.context.cpus.as_deref(),
             };
             node_state.evaluate(others, pod)
         };
@@ -182,11 +184,18 @@ struct NodeState<'a> {
     sysctls: &'a Allowed,
     /// Whether the host can confine processes by AppArmor.
     apparmor: bool,
+    /// The CPU manager, which sets aside the exclusive CPUs of a pod that it admits.
+    cpus: Option<&'a CpuManager>,
 }
 
 impl NodeState<'_> {
     fn evaluate(&self, others: &[&Pod], pod: &Pod) -> Result<Vec<Shortfall>, Rejection> {
         check_pressures(self.pressures, pod)?;
+        // The kubelet also asks its CPU manager before it adds up the requests, so this rejection precedes `OutOfcpu`.
+        if let Some(Err(error)) = self.cpus.map(|cpus| cpus.admit(pod, others)) {
+            let cause = format!("Allocate failed due to {error}, which is unexpected");
+            return Err(Rejection::new("UnexpectedAdmissionError", &cause));
+        }
         let shortfalls =
             node_admission::check(self.node, &self.allocatable, self.sysctls, others, pod)?;
         apparmor::check(pod, self.apparmor).map_err(|cause| Rejection::new("AppArmor", &cause))?;

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use corten_api::rules::pod::{is_active, is_terminal};
 use corten_api::rules::qos::QosClass;
-use corten_api::rules::resize::{decide, grows};
+use corten_api::rules::resize::{Reason, decide, grows};
 use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Workers;
+use crate::cpus;
 use crate::pod::Event;
 use crate::pod::resize::{Allocation, Pending, Verdict, message};
 use crate::traits::PodRef;
@@ -149,7 +150,15 @@ impl Allocator {
         let now = admitted.allocation.onto(&pod);
         let others: Vec<&Pod> = others.iter().map(|other| &**other).collect();
         let generation = pod.metadata.generation;
-        match decide(&context.allocatable, &others, &now, &pod) {
+        let pinned = context
+            .cpus
+            .as_ref()
+            .map(|_| cpus::check_resize(&now, &pod));
+        let decision = match pinned {
+            Some(Err(why)) => Err((Reason::Infeasible, why)),
+            _ => decide(&context.allocatable, &others, &now, &pod),
+        };
+        match decision {
             Ok(()) => {
                 let allocation = Allocation::of(&pod);
                 if !keep(&context, &pod, &allocation) {

@@ -2,6 +2,7 @@
 //! pod is handled yet.
 
 pub(super) mod built_in;
+mod cpus;
 pub(super) mod services;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ use crate::api::ClusterApi;
 use crate::cgroup::Cgroups;
 use crate::config::Config;
 use crate::container::runtime::ContainerRuntime;
+use crate::container::runtime::gvisor::is_runsc;
 use crate::container::sandbox::DnsSettings;
 use crate::devices::Devices;
 use crate::host;
@@ -196,7 +198,7 @@ async fn servers(
         readers: Arc::new(tokio::sync::Semaphore::new(16)),
         context: context.clone(),
         workers: workers.clone(),
-        rates: Arc::default(),
+        samples: Arc::default(),
     });
     let admin = admin(client, &access);
     let certificates = Certificates {
@@ -211,8 +213,7 @@ async fn servers(
         .with_scrapers(Scrapers::new(client, &context.node_name));
     // Serve the Unix sockets only on a real host. A simulated host has no device manager and no sockets.
     if let Some(devices) = context.devices.clone() {
-        let routes =
-            crate::server::pod_resources::routes(access.clone(), devices, context.paths.clone());
+        let routes = crate::server::pod_resources::routes(access.clone(), devices, context);
         serve(
             context.paths.kubelet_dir.join("pod-resources/kubelet.sock"),
             routes,
@@ -224,6 +225,9 @@ async fn servers(
             routes,
             stop,
         )?;
+    }
+    if config.resolved_runtimes().values().any(|it| is_runsc(it)) {
+        spawn_until("sandbox-usage", stop, access.clone().sample_sandboxes());
     }
     spawn(
         "usage",
@@ -348,9 +352,11 @@ fn context(
     apparmor_default: bool,
 ) -> Result<Built, BuildError> {
     let cgroups = &services.cgroups;
-    let capacity = host::capacity(&config.data_dir, i64::from(config.max_pods), cgroups);
+    let cpus = cpus::build(config, cgroups)?;
+    let mut capacity = host::capacity(&config.data_dir, i64::from(config.max_pods), cgroups);
+    capacity.extend(cpus.capacity_milli.map(|milli| ("cpu".to_owned(), milli)));
     let reserved = host::Reserved {
-        cpu_milli: config.reserved_cpu_milli,
+        cpu_milli: cpus.reserved_milli,
         memory_bytes: config
             .reserved_memory_bytes
             .saturating_add(config.eviction_memory_bytes),
@@ -391,6 +397,7 @@ fn context(
         images: services.images.clone(),
         volumes: services.volumes.clone(),
         devices: services.devices.clone(),
+        cpus: cpus.manager,
         network: services.network.clone(),
         waits_for_policies: config.wait_for_policies,
         objects: api.clone(),

@@ -5,6 +5,7 @@
 pub mod binary;
 mod exec;
 mod gate;
+pub mod gvisor;
 pub mod pty;
 mod session;
 pub mod spawn;
@@ -24,10 +25,10 @@ use super::UNKNOWN_EXIT_CODE;
 use super::sandbox::Sandbox;
 use super::sandbox::owned::Owner;
 use super::spec::devices::images_are_nodev;
-use crate::cgroup::{Cgroups, ContainerStats};
+use crate::cgroup::Cgroups;
 use crate::fs_calls;
 use crate::supervisor::record::{
-    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, boot_id, read_json,
+    ContainerDir, ExitRecord, SandboxSpec, StartedRecord, SuperviseSpec, boot_id, read_json,
 };
 use crate::traits::{StreamRequest, StreamSession};
 
@@ -54,6 +55,8 @@ pub struct StartRequest {
     /// The file with the deadline at which the supervisor kills the container. Set only for the containers of fenced
     /// pods.
     pub deadline_file: Option<PathBuf>,
+    /// The gVisor sandbox that the container joins, if its pod has one.
+    pub sandbox: Option<SandboxSpec>,
 }
 
 /// The result of starting a container: it runs, or it has already ended.
@@ -140,7 +143,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     ) -> Result<StreamSession, RuntimeError>;
     /// Frees all resources of a container that has ended, including its directory.
     async fn remove(&self, container: &Container) -> Result<(), RuntimeError>;
-    fn stats(&self, container: &Container) -> ContainerStats;
+    /// Whether the runtime of a RuntimeClass handler is gVisor, which runs all containers of a pod in one sandbox.
+    fn is_gvisor(&self, handler: &str) -> bool;
 }
 
 /// The settings for running containers through an OCI runtime's command line.
@@ -217,9 +221,10 @@ impl OciRuntime {
             shared: staging::take_shared(&mut request.config, &request.container.dir.0),
             staged,
             users,
-            joins_pid_namespace: joins_pid_namespace(&request.config),
+            joins_pid_namespace: request.sandbox.is_none() && joins_pid_namespace(&request.config),
             cover: self.cover_for(runtime),
             deadline_file: request.deadline_file.clone(),
+            sandbox: request.sandbox.clone(),
         })
     }
 
@@ -415,6 +420,9 @@ impl ContainerRuntime for OciRuntime {
         if container.dir.exit().is_some() {
             return Ok(());
         }
+        if let Some(spec) = container.dir.spec().ok().filter(|it| it.sandbox.is_some()) {
+            return gvisor::signal(&spec, signal).await;
+        }
         let is_kill = signal == nix::sys::signal::Signal::SIGKILL as i32;
         // While the OCI runtime is still creating the container, its processes can be found only through its cgroup.
         if is_kill
@@ -495,13 +503,16 @@ impl ContainerRuntime for OciRuntime {
         }
     }
 
-    fn stats(&self, container: &Container) -> ContainerStats {
-        container
-            .dir
-            .spec()
-            .map(|spec| self.cgroups.stats(&spec.cgroup_path))
-            .unwrap_or_default()
+    fn is_gvisor(&self, handler: &str) -> bool {
+        let runtime = self.settings.runtimes.get(handler);
+        runtime.is_some_and(|runtime| gvisor::is_runsc(runtime))
     }
+}
+
+/// The ID and directory of the pause container of a pod in gVisor. It lies apart from the pod's own containers, and has
+/// a name that none of them can have.
+pub fn pause_container(pod_dir: &Path, uid: &str) -> Container {
+    container_of(&pod_dir.join("gvisor"), uid, "POD", 0)
 }
 
 /// The ID and directory of one run (`attempt`) of a pod's container. The ID is deterministic, so a step that is

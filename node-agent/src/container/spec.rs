@@ -11,6 +11,7 @@ pub mod apparmor;
 pub mod capabilities;
 pub mod devices;
 pub mod generate;
+pub mod gvisor;
 pub mod mounts;
 pub mod seccomp;
 

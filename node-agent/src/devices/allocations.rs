@@ -25,6 +25,7 @@ use tonic::Status;
 use super::edits::Edits;
 use super::plugins::{Plugins, Resources};
 use super::{ThisBoot, save};
+use crate::cpus::DeviceNodes;
 use crate::host::mounts::ignore_absent;
 use crate::supervisor::record::read_json;
 use crate::traits::SetupError;
@@ -112,6 +113,22 @@ impl Allocations {
             .filter(|it| it.container == container)
             .cloned()
             .collect()
+    }
+
+    /// The NUMA nodes of the devices of each container of a pod, as far as their plugins name them.
+    pub fn numa_nodes(&self, pod_uid: &str) -> DeviceNodes {
+        let resources = self.plugins.subscribe().borrow().clone();
+        let mut found = DeviceNodes::new();
+        for allocation in self.pods.lock().get(pod_uid).into_iter().flatten() {
+            let resource = resources.get(&allocation.resource);
+            let ids = allocation.ids.iter();
+            let topologies = ids.filter_map(|id| resource?.devices.get(id)?.topology.as_ref());
+            for node in topologies.flat_map(|topology| &topology.nodes) {
+                let of_container = found.entry(allocation.container.clone()).or_default();
+                of_container.extend(u32::try_from(node.id));
+            }
+        }
+        found
     }
 
     /// Chooses devices for each container of the pod, and calls `Allocate` on their plugins. After one success, further

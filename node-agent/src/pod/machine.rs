@@ -25,6 +25,7 @@ use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 
+use super::backoff::Backoff;
 use super::container::{ContainerMachine, State};
 use super::resize::Allocation;
 use super::stopping::PodStop;
@@ -37,9 +38,13 @@ pub use restart_all::{FirstAttempts, RestartAll};
 /// The state of the pod's volumes or sandbox, which are set up once and torn down at the end.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SetupState {
-    Absent { retry_at: Duration },
+    Absent {
+        retry_at: Duration,
+    },
     Making,
     Ready,
+    /// The gVisor sandbox has died, and the exits of its containers are not all known yet.
+    Dead,
     Removing,
     Gone,
 }
@@ -47,7 +52,7 @@ pub enum SetupState {
 /// The reason in the `DisruptionTarget` condition of a pod that this node terminates.
 pub(super) const TERMINATION_BY_NODE: &str = "TerminationByKubelet";
 /// The delay before a failed setup of a pod's volumes or sandbox is retried.
-const PART_RETRY: Duration = Duration::from_secs(2);
+pub(super) const PART_RETRY: Duration = Duration::from_secs(2);
 /// How long a container's status shows a failed image pull or an exit, before it shows the back-off that follows.
 pub const SHOW_ERROR: Duration = Duration::from_secs(2);
 
@@ -65,6 +70,8 @@ pub struct PodMachine {
     pub recursive_read_only: bool,
     pub containers: Vec<ContainerMachine>,
     pub sandbox: SetupState,
+    /// The back-off between the replacements of a sandbox that dies again and again.
+    pub(super) sandbox_backoff: Backoff,
     pub volumes: SetupState,
     /// Whether a setup of the pod's volumes has succeeded. Any later setup is for ephemeral containers, and delays only
     /// those containers.
@@ -133,6 +140,7 @@ impl PodMachine {
             sandbox: SetupState::Absent {
                 retry_at: Duration::ZERO,
             },
+            sandbox_backoff: Backoff::default(),
             volumes: SetupState::Absent {
                 retry_at: Duration::ZERO,
             },
@@ -228,6 +236,7 @@ impl PodMachine {
             return;
         }
         self.check_deadline(now);
+        self.plan_new_sandbox(now);
         self.plan_stop(now);
         if self.stop.is_none() {
             self.plan_restart_all(now);

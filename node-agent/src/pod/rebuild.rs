@@ -5,9 +5,44 @@ use corten_api::rules::container::ContainerKind;
 use corten_client::events::EventKind;
 
 use super::container::{ContainerMachine, State};
-use super::machine::PodMachine;
+use super::machine::{PodMachine, SetupState};
+use super::types::Now;
 
 impl PodMachine {
+    /// Records that the pod's gVisor sandbox has died. No container starts until there is a new one.
+    pub(super) fn sandbox_died(&mut self, cause: &str) {
+        if self.sandbox != SetupState::Ready {
+            return;
+        }
+        self.sandbox = SetupState::Dead;
+        let message = format!("The pod's gVisor sandbox has died: {cause}");
+        self.report(EventKind::Warning, "SandboxDied", message, None);
+        for container in &mut self.containers {
+            if container.state == State::Pulling {
+                container.state =
+                    ContainerMachine::new(container.kind, container.spec.clone()).state;
+            }
+        }
+    }
+
+    /// Asks for a new sandbox in place of a dead one, once the exits of all containers are known. Those exits decide
+    /// whether the pod runs again at all.
+    pub(super) fn plan_new_sandbox(&mut self, now: Now) {
+        let are_exits_known = self.containers.iter().all(ContainerMachine::is_quiet);
+        if self.sandbox != SetupState::Dead || self.stop.is_some() || !are_exits_known {
+            return;
+        }
+        if self.is_complete() {
+            return;
+        }
+        let retry_at = now.mono + self.sandbox_backoff.delay(now.mono);
+        self.sandbox_backoff.tried(retry_at);
+        self.sandbox_lost();
+        if self.failed.is_none() && !self.is_deleted() {
+            self.sandbox = SetupState::Absent { retry_at };
+        }
+    }
+
     /// Records that the pod has lost its sandbox, so that completed init containers run again in the new sandbox.
     ///
     /// The pod fails instead if none of its app containers may be restarted and a completed init container may not be

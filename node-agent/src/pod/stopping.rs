@@ -11,7 +11,7 @@ use corten_api::rules::pod::is_terminal;
 use corten_client::events::EventKind;
 
 use super::container::{ContainerMachine, State, Stop, StopStage};
-use super::machine::{PodMachine, SetupState, positive_seconds};
+use super::machine::{PART_RETRY, PodMachine, SetupState, positive_seconds};
 use super::types::{Action, Now};
 
 /// Every container gets this long between SIGTERM and SIGKILL, also if its grace period is shorter or used up.
@@ -399,8 +399,11 @@ fn is_quiet(container: &ContainerMachine) -> bool {
 /// setup, which may have left partial state.
 fn is_due(part: &SetupState, now: Now) -> bool {
     match part {
-        SetupState::Ready => true,
-        SetupState::Absent { retry_at } => *retry_at <= now.mono,
+        SetupState::Ready | SetupState::Dead => true,
+        // A teardown does not wait for the back-off of a sandbox that has died, which is longer than any retry delay.
+        SetupState::Absent { retry_at } => {
+            *retry_at <= now.mono || *retry_at > now.mono + PART_RETRY
+        }
         SetupState::Making | SetupState::Removing | SetupState::Gone => false,
     }
 }

@@ -7,6 +7,7 @@ mod probes;
 mod replace;
 mod resize;
 mod restarts;
+mod sandboxes;
 mod signals;
 
 use std::sync::Arc;

@@ -128,6 +128,10 @@ pub enum Event {
     SandboxFailed {
         message: String,
     },
+    /// The pod's gVisor sandbox has died, and all containers with it.
+    SandboxDied {
+        cause: String,
+    },
     SandboxGone {
         error: Option<String>,
     },

@@ -1,4 +1,4 @@
-//! The kubelet's pod resources service: which container has which device, for GPU exporters and Multus.
+//! The kubelet's pod resources service: which container has which devices and exclusive CPUs, for GPU exporters and Multus.
 //!
 //! Invariant: a pod is listed with its devices before its network is set up, because Multus asks for them during CNI
 //! ADD.
@@ -21,22 +21,26 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::access::PodAccess;
+use crate::cpus::{CpuManager, CpuSet};
 use crate::devices::{Devices, PreparedDevices, Resources};
 use crate::paths::Paths;
 use crate::traits::{PodRef, PodView};
+use crate::worker::context::NodeContext;
 
 struct Lister {
     pods: Arc<dyn PodAccess>,
     devices: Arc<Devices>,
+    cpus: Option<Arc<CpuManager>>,
     paths: Paths,
 }
 
 /// The gRPC routes of the pod resources service. They must be served on a socket that only root can open.
-pub fn routes(pods: Arc<dyn PodAccess>, devices: Arc<Devices>, paths: Paths) -> Routes {
+pub fn routes(pods: Arc<dyn PodAccess>, devices: Arc<Devices>, node: &NodeContext) -> Routes {
     Routes::new(PodResourcesListerServer::new(Lister {
         pods,
         devices,
-        paths,
+        cpus: node.cpus.clone(),
+        paths: node.paths.clone(),
     }))
 }
 
@@ -88,12 +92,20 @@ impl Lister {
                     })
                     .collect(),
             });
+        let manager = self.cpus.as_ref();
+        let cpus = manager.map(|it| it.exclusive_cpus(&pod.uid, &container.name));
         ContainerResources {
             name: container.name.clone(),
+            cpu_ids: cpu_ids(cpus),
             devices: devices.collect(),
             dynamic_resources: claims.collect(),
         }
     }
+}
+
+fn cpu_ids(cpus: Option<CpuSet>) -> Vec<i64> {
+    let cpus = cpus.unwrap_or_default();
+    cpus.iter().copied().map(i64::from).collect()
 }
 
 /// The pod resources entry for the single device `id` of `resource`, with its NUMA topology. Each device gets an entry
@@ -136,7 +148,8 @@ impl PodResourcesLister for Lister {
             .iter()
             .flat_map(|(name, it)| it.healthy().map(|id| entry(&all, name, id)))
             .collect();
-        Ok(Response::new(AllocatableResponse { devices }))
+        let cpu_ids = cpu_ids(self.cpus.as_ref().map(|it| it.allocatable()));
+        Ok(Response::new(AllocatableResponse { devices, cpu_ids }))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> tonic::Result<Response<GetResponse>> {

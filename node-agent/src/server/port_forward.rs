@@ -3,9 +3,9 @@
 //! libraries use the channels of a WebSocket instead.
 
 mod channels;
+mod ports;
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
@@ -23,10 +23,11 @@ use super::upgrade::{
     STREAM_PROTOCOL, UpgradeKind, negotiate, negotiate_channels, spdy_response, wanted,
     websocket_response,
 };
+use super::websocket;
 use super::websocket::Framing;
-use super::{netns, websocket};
 use crate::traits::PodView;
 use channels::ChannelWriter;
+use ports::PodPorts;
 
 /// The name of the port-forward protocol over SPDY, which has only this version. `TUNNEL_PROTOCOL` is its name when
 /// SPDY is tunneled through a WebSocket.
@@ -81,7 +82,7 @@ pub(super) fn serve(
     let upgrade = hyper::upgrade::on(&mut request);
     spawn("port-forward", TaskKind::Connection, async move {
         match upgrade.await {
-            Ok(upgraded) => carry(upgraded, way, pod.netns).await,
+            Ok(upgraded) => carry(upgraded, way, PodPorts::of(pod)).await,
             Err(error) => tracing::debug!(%error, "the client left before the upgrade"),
         }
     });
@@ -97,21 +98,21 @@ enum Transport {
     Channels(Framing, Vec<u16>),
 }
 
-async fn carry(upgraded: Upgraded, way: Transport, netns: Option<PathBuf>) {
+async fn carry(upgraded: Upgraded, way: Transport, pod: PodPorts) {
     match way {
-        Transport::Spdy => forward(TokioIo::new(upgraded), netns).await,
+        Transport::Spdy => forward(TokioIo::new(upgraded), pod).await,
         Transport::Tunnel => {
             let (stream, pump) = websocket::tunnel(websocket::accept(upgraded).await);
-            tokio::join!(forward(stream, netns), pump);
+            tokio::join!(forward(stream, pod), pump);
         }
         Transport::Channels(framing, ports) => {
             let socket = websocket::accept(upgraded).await;
-            channels::forward(socket, framing, &ports, netns.as_deref()).await;
+            channels::forward(socket, framing, &ports, &pod).await;
         }
     }
 }
 
-async fn forward(io: impl AsyncRead + AsyncWrite + Send + 'static, netns: Option<PathBuf>) {
+async fn forward(io: impl AsyncRead + AsyncWrite + Send + 'static, pod: PodPorts) {
     let mut connection = Connection::start(io);
     let mut halves: HashMap<String, IncomingStream> = HashMap::new();
     while let Some(stream) = connection.accept().await {
@@ -128,14 +129,14 @@ async fn forward(io: impl AsyncRead + AsyncWrite + Send + 'static, netns: Option
         } else {
             (other, stream)
         };
-        let netns = netns.clone();
+        let pod = pod.clone();
         spawn("port-forward-stream", TaskKind::Connection, async move {
-            pair(data, error, netns).await
+            pair(data, error, pod).await
         });
     }
 }
 
-async fn pair(data: IncomingStream, error: IncomingStream, netns: Option<PathBuf>) {
+async fn pair(data: IncomingStream, error: IncomingStream, pod: PodPorts) {
     let port = data
         .header("port")
         .and_then(|port| port.parse::<u16>().ok())
@@ -143,7 +144,7 @@ async fn pair(data: IncomingStream, error: IncomingStream, netns: Option<PathBuf
     let (incoming, data) = data.split();
     let data = Outgoing::Stream(data);
     let error = Outgoing::Stream(error.split().1);
-    connect_and_copy(netns.as_deref(), port, incoming, &data, &error).await;
+    connect_and_copy(&pod, port, incoming, &data, &error).await;
     data.finish().await;
     error.finish().await;
 }
@@ -177,14 +178,14 @@ impl Outgoing {
 
 /// Proxies one connection to a pod's port. A connect failure is sent on the error stream.
 async fn connect_and_copy(
-    netns: Option<&Path>,
+    pod: &PodPorts,
     port: u16,
     mut incoming: mpsc::Receiver<Bytes>,
     data: &Outgoing,
     error: &Outgoing,
 ) {
-    let tcp = match netns::connect(netns, port).await {
-        Ok(tcp) => tcp,
+    let (mut read, mut write) = match pod.connect(port).await {
+        Ok(halves) => halves,
         Err(reason) => {
             let message = format!("failed to connect to localhost:{port} inside the pod: {reason}");
             // A failure to send the message is ignored, because the client may have disconnected.
@@ -192,7 +193,6 @@ async fn connect_and_copy(
             return;
         }
     };
-    let (mut read, mut write) = tcp.into_split();
     let inward = async {
         while let Some(bytes) = incoming.recv().await {
             if write.write_all(&bytes).await.is_err() {

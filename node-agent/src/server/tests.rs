@@ -59,6 +59,7 @@ impl PodAccess for TwoPods {
             pod: Arc::default(),
             host_network: true,
             netns: None,
+            gvisor: None,
             pod_ips: Vec::new(),
             containers: vec![container],
         })

@@ -2,6 +2,7 @@
 //! formats it.
 
 pub mod rates;
+pub mod sandboxed;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 
 use self::rates::{Rate, Rates};
+use self::sandboxed::SandboxedUsage;
 use super::disk::PodDisk;
 use crate::cgroup::counters::Details;
 use crate::cgroup::{Cgroups, ContainerStats};
@@ -95,6 +97,13 @@ pub enum Extra {
     Details,
 }
 
+/// What the agent samples periodically, so that a request for usage can be answered at once.
+#[derive(Default)]
+pub struct Samples {
+    pub rates: Rates,
+    pub sandboxed: SandboxedUsage,
+}
+
 /// Records a sample of the CPU counters of the node and of its running pods and containers in `rates`. Blocks while it
 /// reads the cgroups.
 pub fn sample(paths: &Paths, cgroups: &Cgroups, rates: &Rates, pods: &[PodView]) {
@@ -118,11 +127,12 @@ pub fn read(
     node: &str,
     paths: &Paths,
     cgroups: &Cgroups,
-    rates: &Rates,
+    samples: &Samples,
     disks: &HashMap<String, Arc<PodDisk>>,
     pods: &[PodView],
     extra: Extra,
 ) -> NodeUsage {
+    let rates = &samples.rates;
     let used = |group: &str| of_cgroup(cgroups, rates, group);
     let of_pod = |view: &PodView| {
         let uid = &view.pod_ref.uid;
@@ -144,10 +154,14 @@ pub fn read(
             let cgroup = format!("{group}/{}", container.id);
             let files = disk.and_then(|it| it.containers.get(&container.name));
             let written = files.map_or(0, |it| it.root.bytes.unsigned_abs());
+            let mut of_container = used(&cgroup);
+            if view.gvisor.is_some() {
+                (of_container.stats, of_container.rate) = samples.sandboxed.of(&container.id);
+            }
             containers.push(ContainerUsage {
                 name: container.name.clone(),
                 started_at: started.started_at,
-                used: used(&cgroup),
+                used: of_container,
                 image: image_of(view, &container.name),
                 details: (extra == Extra::Details).then(|| details(cgroups, &cgroup, written)),
                 cgroup,

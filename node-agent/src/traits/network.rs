@@ -40,6 +40,11 @@ pub struct Resolver {
 /// words.
 pub const CNI_NOT_INITIALIZED: &str = "cni plugin not initialized";
 
+/// The key of the annotation that limits a pod's traffic in `direction`, which is `ingress` or `egress`.
+pub fn bandwidth_key(direction: &str) -> String {
+    format!("kubernetes.io/{direction}-bandwidth")
+}
+
 /// A failure of the pod network. If it happens during the setup of a sandbox, the setup is retried.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
@@ -121,4 +126,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError>;
     /// Whether the proxy has put the NetworkPolicy rules for this sandbox and these addresses into the kernel.
     async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool;
+    /// Whether the network is known to ignore a pod's annotations for bandwidth. A CNI provider may read them itself.
+    fn ignores_bandwidth(&self) -> bool {
+        false
+    }
 }

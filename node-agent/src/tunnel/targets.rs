@@ -83,6 +83,7 @@ mod tests {
             pod: Arc::new(pod),
             host_network: false,
             netns: Some("/run/netns/p".into()),
+            gvisor: None,
             pod_ips: vec!["10.0.0.5".parse().unwrap()],
             containers: Vec::new(),
         }

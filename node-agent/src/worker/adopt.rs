@@ -9,7 +9,7 @@ use corten_api::rules::container::ContainerKind;
 use corten_base::tasks::{self, TaskKind};
 
 use super::layout::{RunRecord, attempts, read_first_attempts};
-use super::{Shared, effects, exit};
+use super::{Shared, exit, gvisor, sandbox};
 use crate::container::runtime::StartOutcome;
 use crate::container::spec::resources::{inherit, pod_limits};
 use crate::pod::PodMachine;
@@ -98,9 +98,12 @@ async fn adopt_sandbox(shared: &Arc<Shared>, machine: &mut PodMachine) {
     if record.boot_id != boot_id() || !shared.context.runtime.has_sandbox(&sandbox) {
         return;
     }
+    if gvisor::is_dead(shared).await {
+        return;
+    }
     let ips = match sandbox.netns() {
         Some(netns) => {
-            let request = effects::network_request(shared, &machine.pod, netns);
+            let request = sandbox::network_request(shared, &machine.pod, netns);
             match shared.context.network.check(&request).await {
                 Ok(ips) => ips,
                 Err(error) => {
@@ -113,6 +116,7 @@ async fn adopt_sandbox(shared: &Arc<Shared>, machine: &mut PodMachine) {
     };
     machine.sandbox = SetupState::Ready;
     machine.ips = ips;
+    gvisor::watch(shared);
 }
 
 async fn adopt_container(

@@ -14,6 +14,7 @@ use crate::cgroup::Cgroups;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::sandbox::DnsSettings;
 use crate::container::spec::env::PodFacts;
+use crate::cpus::CpuManager;
 use crate::devices::{Devices, Resources};
 use crate::fence::Fence;
 use crate::host::HostFacts;
@@ -48,6 +49,8 @@ pub struct NodeContext {
     pub volumes: Arc<dyn VolumeService>,
     /// The service for device plugins and resource claims. `None` in tests that have no API server.
     pub devices: Option<Arc<Devices>>,
+    /// The CPU manager. `None` with the policy `none`.
+    pub cpus: Option<Arc<CpuManager>>,
     pub network: Arc<dyn PodNetwork>,
     /// Whether the node's proxy enforces NetworkPolicies.
     pub waits_for_policies: bool,

@@ -2,31 +2,24 @@
 //! Failures are reported as events too.
 
 use std::collections::HashSet;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corten_api::rules::sysctls::{self, Setting};
 use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::{
     Container as ContainerSpec, LifecycleHandler, Pod, Probe, Secret,
 };
 use tokio::sync::mpsc;
 
-use super::context::NodeContext;
-use super::layout::SandboxRecord;
-use super::{Shared, file_systems, pause, start, subpath};
-use crate::container::sandbox::owned::Owner;
-use crate::container::sandbox::{Sandbox, hostname, users, write_files};
-use crate::container::spec::{resources, unused_volumes};
+use super::{Shared, cpus, file_systems, sandbox, start, subpath};
+use crate::container::spec::unused_volumes;
 use crate::pod::machine::SetupState;
 use crate::pod::{Action, Event, PodMachine};
 use crate::probes::{self, ProbeError, ProbeKind, ProbeOutcome};
-use crate::supervisor::record::boot_id;
 use crate::traits::{
-    ImageError, ImageRequest, NetworkError, NetworkRequest, PodIps, PullPolicy, PullProgress,
-    PullSecret, SetupError, SourceError, VolumeRequest,
+    ImageError, ImageRequest, PodIps, PullPolicy, PullProgress, PullSecret, SetupError,
+    SourceError, VolumeRequest,
 };
 
 /// Performs one action of the pod's state machine. `Report` and `Finish` are ignored here, because the worker handles
@@ -37,8 +30,8 @@ pub(super) fn perform(shared: &Arc<Shared>, machine: &PodMachine, action: Action
     match action {
         Action::SetupVolumes => run(&shared, setup_volumes(shared.clone(), pod)),
         Action::TeardownVolumes => run(&shared, teardown_volumes(shared.clone())),
-        Action::CreateSandbox => run(&shared, create_sandbox(shared.clone(), pod)),
-        Action::RemoveSandbox => run(&shared, remove_sandbox(shared.clone(), pod)),
+        Action::CreateSandbox => run(&shared, sandbox::create(shared.clone(), pod)),
+        Action::RemoveSandbox => run(&shared, sandbox::remove(shared.clone(), pod)),
         Action::PullImage { container } => {
             let Some(spec) = spec_of(machine, &container) else {
                 return;
@@ -143,6 +136,12 @@ async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
             return failed("FailedAllocateDevices", error);
         }
     }
+    if let Err(error) = cpus::prepare(&shared, &pod).await {
+        return Event::DevicesFailed {
+            reason: cpus::FAILED,
+            message: error.to_string(),
+        };
+    }
     let request = volume_request(&shared, pod, Vec::new());
     let prepared = async {
         let mut volumes = shared.context.volumes.setup(&request).await?;
@@ -181,9 +180,11 @@ pub(super) fn refresh_volumes(shared: &Arc<Shared>, machine: &PodMachine) {
 
 async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     let dir = shared.pod_dir();
+    // The CPUs are released first, because an unmount can take long.
+    let released = cpus::release(&shared).await;
     subpath::unmount_all(&dir).await;
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
-    let mut error = result.err().map(|error| error.cause);
+    let mut error = result.err().map(|error| error.cause).or(released.err());
     if let Some(devices) = &shared.context.devices {
         error = error.or(devices.allocations.release(&shared.pod_ref.uid, &dir).err());
         error = error.or(devices.unprepare(&shared.pod_ref.uid).await.err());
@@ -191,158 +192,6 @@ async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     Event::VolumesGone {
         error: error.map(|error| error.to_string()),
     }
-}
-
-async fn create_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
-    match try_create_sandbox(&shared, &pod).await {
-        Ok(ips) => Event::SandboxReady { ips },
-        Err(error) => Event::SandboxFailed {
-            message: error.to_string(),
-        },
-    }
-}
-
-async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodIps, SetupError> {
-    if !shared.pod_dir().join("pod.json").exists() {
-        super::layout::write_record(shared, pod);
-    }
-    let context = &shared.context;
-    let sandbox = shared.sandbox(pod);
-    let cgroup = shared.cgroup();
-    let limits = resources::of_pod(pod, context.pod_pids_limit);
-    let made = cgroup_of_pod(shared, &cgroup, &limits);
-    made.map_err(SetupError::host(format!(
-        "making the pod's cgroup {cgroup}"
-    )))?;
-    let name = hostname(pod, &context.dns.domain, &context.node_name);
-    // The pod's sysctls are checked again, because an adopted pod may have been admitted under a different
-    // configuration.
-    let sysctls = sysctls::settings(pod, &context.sysctls).map_err(SetupError::Invalid)?;
-    let (late, sysctls) = sysctls.into_iter().partition(Setting::is_of_interface);
-    let owner = owner(context, &sandbox, &shared.pod_ref.uid)?;
-    context
-        .runtime
-        .create_sandbox(sandbox.clone(), name, sysctls, owner)
-        .await
-        .map_err(SetupError::host("making namespaces"))?;
-    let ips = match sandbox.netns() {
-        Some(netns) => attach(shared, pod, netns, late).await?,
-        None => Vec::new(),
-    };
-    write_files(&sandbox.etc, pod, &ips, &context.dns, &context.node_name)
-        .map_err(SetupError::host("writing the pod's files"))?;
-    if pod.spec.as_ref().and_then(|s| s.share_process_namespace) == Some(true) {
-        pause::ensure(shared, &sandbox, &cgroup).await?;
-    }
-    shared.write_sandbox_record(&SandboxRecord {
-        boot_id: boot_id(),
-        ips: ips.clone(),
-    })?;
-    Ok(ips)
-}
-
-/// Connects the pod's network namespace to the pod network, and then sets the `sysctls` of its interfaces. Returns the
-/// pod's addresses.
-async fn attach(
-    shared: &Shared,
-    pod: &Arc<Pod>,
-    netns: PathBuf,
-    sysctls: Vec<Setting>,
-) -> Result<PodIps, SetupError> {
-    let context = &shared.context;
-    let ips = context
-        .network
-        .setup(&network_request(shared, pod, netns.clone()))
-        .await;
-    if let Err(NetworkError::Cni { .. }) = ips {
-        // The sandbox is removed after a CNI failure, because an interface that the plugin has left behind would fail
-        // every later attempt.
-        pause::end(shared);
-        let _ = context.runtime.remove_sandbox(shared.sandbox(pod)).await;
-    }
-    let ips = ips?;
-    for Setting { path, value } in sysctls {
-        let netns = netns.clone();
-        let file = Path::new("/proc/sys").join(&path);
-        let write = move || corten_net::namespace::within(&netns, || std::fs::write(file, value))?;
-        tasks::blocking(write)
-            .await?
-            .map_err(SetupError::host(format!("setting sysctl {path}")))?;
-    }
-    Ok(ips)
-}
-
-/// The user namespace settings for a pod with `hostUsers: false`. Fails if the pod cannot have one.
-fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<Owner>, SetupError> {
-    if sandbox.host_users {
-        return Ok(None);
-    }
-    if !context.host.user_namespaces || !context.host.recursive_read_only {
-        let cause = if crate::supervisor::user_namespace::is_entered() {
-            "a rootless node cannot give a pod a user namespace of its own"
-        } else {
-            "the kernel does not support user namespaces or ID-mapped mounts"
-        };
-        return Err(SetupError::Invalid(format!(
-            "can't set `spec.hostUsers: false`: {cause}"
-        )));
-    }
-    if sandbox.host_network || sandbox.host_ipc {
-        // A pod with `hostUsers: false` must not use the host's network or IPC namespace, because the pod's root user
-        // must not control those. API validation rejects such a pod too.
-        return Err(SetupError::Invalid(
-            "a pod with `hostUsers: false` cannot have namespaces of the host".to_owned(),
-        ));
-    }
-    let first_id = users::first_id(&context.paths.data_dir, uid)
-        .map_err(SetupError::host("finding user ids for the pod"))?;
-    Ok(Some(Owner {
-        binary: context.binary.clone(),
-        first_id,
-    }))
-}
-
-fn cgroup_of_pod(
-    shared: &Shared,
-    cgroup: &str,
-    limits: &crate::cgroup::GroupLimits,
-) -> std::io::Result<()> {
-    shared.context.metrics.operations.cgroup("create", || {
-        shared.context.cgroups.create(cgroup)?;
-        shared.context.cgroups.limit(cgroup, limits)?;
-        let may_swap = !shared.context.cgroups.forbid_swap(cgroup)?;
-        if may_swap && shared.context.host.memory_limits && crate::host::has_swap() {
-            tracing::warn!(pod = %shared.pod_ref, "memory limits do not hold: the host has swap, but no swap accounting");
-        }
-        Ok(())
-    })
-}
-
-pub(super) fn network_request(shared: &Shared, pod: &Arc<Pod>, netns: PathBuf) -> NetworkRequest {
-    NetworkRequest {
-        sandbox_id: shared.pod_ref.uid.clone(),
-        netns,
-        pod: pod.clone(),
-        pod_ref: shared.pod_ref.clone(),
-        cgroup: shared.cgroup(),
-        dns: shared.context.dns.of_pod(pod),
-    }
-}
-
-async fn remove_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
-    let sandbox = shared.sandbox(&pod);
-    if !sandbox.host_network
-        && let Err(error) = shared.context.network.teardown(&shared.pod_ref.uid).await
-    {
-        return Event::SandboxGone {
-            error: Some(error.to_string()),
-        };
-    }
-    pause::end(&shared);
-    shared.forget_sandbox();
-    let removed = shared.context.runtime.remove_sandbox(sandbox).await;
-    let error = removed.err().map(|error| error.to_string());
-    Event::SandboxGone { error }
 }
 
 async fn pull(shared: Arc<Shared>, pod: Arc<Pod>, spec: ContainerSpec) -> Event {
@@ -491,7 +340,9 @@ fn run_signal(shared: Arc<Shared>, container: String, id: String, signal: i32) {
         if let Some(target) = start::container_with_id(&shared, &container, &id)
             && let Err(error) = shared.context.runtime.signal(&target, signal).await
         {
-            tracing::warn!(pod = %shared.pod_ref, container, signal, %error, "signal not sent");
+            let reason = "FailedKillPod";
+            let message = format!("error killing container {container}: {error}");
+            let _ = shared.sender.send(Event::Warning { reason, message }).await;
         }
     });
 }

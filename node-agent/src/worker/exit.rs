@@ -9,8 +9,10 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
 
-use super::Shared;
+use super::start::cgroup_path;
+use super::{Shared, cpus, gvisor};
 use crate::container::runtime::Container;
+use crate::cpus::Workload;
 use crate::message::shortened;
 use crate::pod::Event;
 use crate::pod::types::Exit;
@@ -28,7 +30,10 @@ const LOG_TAIL: (usize, usize) = (2048, 80);
 /// Waits for the end of a running container and reports it.
 pub(super) async fn follow(shared: Arc<Shared>, spec: ContainerSpec, attempt: u32) {
     let container = shared.container(&spec.name, attempt);
-    match shared.context.runtime.wait(&container).await {
+    let cgroup = cgroup_path(&shared, &container);
+    let workload = Workload::container(&shared.pod_ref.uid, &spec.name);
+    let exit = shared.context.runtime.wait(&container);
+    match cpus::follow_until(&shared, cgroup, workload, exit).await {
         Ok(exit) => report_exit(&shared, &spec, attempt, exit).await,
         Err(error) => {
             tracing::error!(pod = %shared.pod_ref, container = spec.name, %error, "cannot wait for the container's exit");
@@ -51,6 +56,7 @@ pub(super) async fn report_exit(
         .metrics
         .operations
         .terminated(container_type, &exit);
+    gvisor::report_death(shared).await;
     let event = Event::Exited {
         container: spec.name.clone(),
         attempt,

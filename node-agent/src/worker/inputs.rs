@@ -24,7 +24,7 @@ use crate::container::spec::expand::expand_strictly;
 use crate::container::spec::generate::{self, ContainerInputs, PidNamespace};
 use crate::container::spec::mounts::{BindMount, Propagation};
 use crate::container::spec::seccomp;
-use crate::container::spec::{SpecError, user};
+use crate::container::spec::{SpecError, gvisor, user};
 use crate::fs_calls;
 use crate::host;
 use crate::supervisor::record::StartedRecord;
@@ -146,6 +146,16 @@ fn pid_namespace(
     request: &Request,
     sandbox: &Sandbox,
 ) -> Result<PidNamespace, SpecError> {
+    if super::gvisor::pause_of(shared).is_some() {
+        let own = (request.spec.name.clone(), request.attempt);
+        let (name, attempt) = request.target.as_ref().unwrap_or(&own);
+        let owner = shared.container(name, *attempt);
+        let is_running = owner.dir.started().is_some() && owner.dir.exit().is_none();
+        if request.target.is_some() && !is_running {
+            return Err(target_not_running(name));
+        }
+        return Ok(gvisor::pid_namespace(&request.pod, &owner.id));
+    }
     let spec = request.pod.spec.as_ref();
     if spec.and_then(|s| s.host_pid) == Some(true) {
         return Ok(PidNamespace::Host);
@@ -174,9 +184,9 @@ fn namespace_of_target(
     started: Option<StartedRecord>,
     pin: PathBuf,
 ) -> Result<PidNamespace, SpecError> {
-    let process = started.and_then(|it| it.process()).ok_or_else(|| {
-        SpecError::Create(format!("the target container \"{name}\" is not running"))
-    })?;
+    let process = started
+        .and_then(|it| it.process())
+        .ok_or_else(|| target_not_running(name))?;
     if !is_pinned(&pin) {
         let made = pin.parent().map_or(Ok(()), std::fs::create_dir_all);
         made.and_then(|()| Sandbox::pin_pid_namespace(&process, &pin))
@@ -185,6 +195,10 @@ fn namespace_of_target(
             })?;
     }
     Ok(PidNamespace::Path(pin))
+}
+
+fn target_not_running(name: &str) -> SpecError {
+    SpecError::Create(format!("the target container \"{name}\" is not running"))
 }
 
 fn require_apparmor_profile(request: &Request) -> Result<(), SpecError> {

@@ -5,7 +5,9 @@
 //! <data>/pods/<uid>/pod.json                       the newest object seen
 //! <data>/pods/<uid>/allocation.json                allocated resources, once a resize was requested
 //! <data>/pods/<uid>/restart-all.json               the runs that RestartAllContainers has superseded
-//! <data>/pods/<uid>/sandbox.json                   boot, addresses
+//! <data>/pods/<uid>/sandbox.json                   boot, addresses, runtime handler
+//! <data>/pods/<uid>/cpus.json                      exclusive CPUs: see `cpus`
+//! <data>/pods/<uid>/gvisor/                        the pause container of a pod in gVisor
 //! <data>/pods/<uid>/service-links.json             the variables for Services, as last seen
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
 //! <data>/pods/<uid>/termination.json               why it must not run again: see `termination`
@@ -27,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Shared;
 use crate::container::log_links;
-use crate::container::runtime::{Container, container_of, remove_writable_layer};
+use crate::container::runtime::{Container, container_of, pause_container, remove_writable_layer};
 use crate::container::sandbox::Sandbox;
 use crate::pod::PodMachine;
 use crate::pod::container::{ContainerMachine, State};
@@ -42,6 +44,9 @@ use crate::traits::{ContainerView, ImageRecord, PodRef, PodView};
 pub(super) struct SandboxRecord {
     pub(super) boot_id: String,
     pub(super) ips: Vec<IpAddr>,
+    /// The handler of the pod's RuntimeClass. `None` if an older agent created the sandbox.
+    #[serde(default)]
+    pub(super) handler: Option<String>,
 }
 
 /// The agent's checkpoint of one run of a container, stored next to the supervisor's records.
@@ -135,6 +140,19 @@ impl Shared {
     pub(super) fn forget_sandbox(&self) {
         let _ = std::fs::remove_file(self.pod_dir().join("sandbox.json"));
     }
+}
+
+/// The handler of the pod's RuntimeClass, as recorded for its sandbox or for any run of its containers.
+pub(super) fn recorded_handler(shared: &Shared) -> Option<String> {
+    let of_run = |(name, attempt): (String, u32)| {
+        let record = shared.container(&name, attempt).dir.path("run.json");
+        read_json::<RunRecord>(&record).ok()?.handler
+    };
+    let of_sandbox = shared.sandbox_record().and_then(|record| record.handler);
+    of_sandbox.or_else(|| {
+        let runs = attempts(&shared.pod_dir().join("containers"));
+        runs.into_iter().find_map(of_run)
+    })
 }
 
 /// Writes the newest Pod object to the pod's directory, so that the pod can be torn down without the API server.
@@ -383,6 +401,11 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
         netns: sandbox
             .netns()
             .filter(|_| machine.sandbox == SetupState::Ready),
+        gvisor: (shared.gvisor_watch.lock().is_some()).then(|| {
+            pause_container(&shared.pod_dir(), &shared.pod_ref.uid)
+                .dir
+                .0
+        }),
         pod_ips: if sandbox.host_network {
             machine.host_ips.clone()
         } else {

@@ -9,12 +9,13 @@ use corten_api::rules::resize::same_size;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use nix::errno::Errno;
 
-use super::Shared;
 use super::layout::{RunRecord, attempts};
 use super::start::cgroup_path;
+use super::{Shared, cpus, gvisor};
 use crate::cgroup::resize::{Change, Step, steps, too_small};
 use crate::cgroup::{Cgroups, GroupLimits};
 use crate::container::spec::resources::{group_of, of_pod};
+use crate::cpus::Workload;
 use crate::pod::Event;
 use crate::pod::machine::Resized;
 use crate::pod::resize::{ContainerResize, present};
@@ -41,21 +42,27 @@ fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
     sweep(shared);
     let wanted = of_pod(pod, None);
     let group = shared.cgroup();
+    let of_container = |name: &str| Workload::container(&shared.pod_ref.uid, name);
+    let as_read = |workload: &Workload, limits: GroupLimits| {
+        cgroups.as_read(&cpus::enforced(shared, workload, limits))
+    };
     let change = |name: &str, path: String, to: GroupLimits| Change {
         name: name.to_owned(),
         from: cgroups.limits(&path),
-        to: cgroups.as_read(&to),
+        to,
         path,
     };
-    let whole = change("", group, wanted);
-    let place = |sizing: &ContainerResize| {
+    let whole = change("", group, as_read(&Workload::pod(pod), wanted));
+    let of_sizing = |sizing: &ContainerResize| {
         let container = shared.container(&sizing.container, sizing.attempt);
-        cgroup_path(shared, &container)
+        let to = as_read(&of_container(&sizing.container), group_of(&sizing.to));
+        change(&sizing.container, cgroup_path(shared, &container), to)
     };
-    let containers: Vec<Change> = sizings
-        .iter()
-        .map(|sizing| change(&sizing.container, place(sizing), group_of(&sizing.to)))
-        .collect();
+    let mut containers: Vec<Change> = sizings.iter().map(of_sizing).collect();
+    // A gVisor sandbox has the limits of its whole pod.
+    if let Some(pause) = gvisor::pause_of(shared) {
+        containers.push(change("sandbox", cgroup_path(shared, &pause), whole.to));
+    }
     let used = |path: &str| cgroups.stats(path).memory_usage_bytes;
     let mut error = if shared.context.host.cgroups {
         too_small(&whole, &containers, used)
@@ -70,7 +77,8 @@ fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
     let mut present_now = BTreeMap::new();
     for (sizing, change) in sizings.into_iter().zip(&containers) {
         let shown = cgroups.limits(&change.path);
-        let has = present(&sizing, &shown, |limits| cgroups.as_read(limits));
+        let workload = of_container(&sizing.container);
+        let has = present(&sizing, &shown, |limits| as_read(&workload, *limits));
         // An attempt that misses its goal must report an error, because the next one would otherwise start at once.
         if error.is_none() && !same_size(&has, &sizing.to) {
             error = Some(explain_unchanged(cgroups, &sizing.container));

@@ -17,10 +17,11 @@ use tracing::Instrument;
 use super::exit::{follow, report_exit};
 use super::inputs::configuration;
 use super::layout::RunRecord;
-use super::{Shared, file_systems};
+use super::{Shared, cpus, file_systems, gvisor, sandbox};
 use crate::container::runtime::{Container, StartOutcome, StartRequest};
 use crate::container::spec::SpecError;
 use crate::container::spec::resources::pod_limits;
+use crate::cpus::Workload;
 use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
 use crate::supervisor::record::{ContainerDir, read_json, write_json};
@@ -199,7 +200,11 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
             .context
             .paths
             .log_path(&shared.pod_ref, &request.spec.name, request.attempt);
-    let handler = handler(shared, request).await?;
+    let handler = sandbox::handler(shared, &request.pod).await;
+    let handler = handler.map_err(|error| create(&error))?;
+    let workload = Workload::container(&shared.pod_ref.uid, &request.spec.name);
+    cpus::configure(shared, &workload, &mut config);
+    let sandbox = gvisor::join(shared, &request.pod, &mut config);
     let run = record_of(request, handler.clone(), &config);
     write_json(&container.dir.path("run.json"), &run).map_err(|error| create(&error))?;
     report_user(shared, request, run.user).await;
@@ -213,6 +218,7 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
         stdin_once: request.spec.stdin_once == Some(true),
         log_path,
         deadline_file,
+        sandbox,
         container: container.clone(),
     };
     tokio::select! {
@@ -236,7 +242,7 @@ async fn report_hung_volumes(shared: &Shared, request: &Request) -> Infallible {
 
 /// Kills a container whose start hangs in the OCI runtime while its pod is stopping, so that an eviction need not wait
 /// for the time limit of the runtime call. Never returns.
-async fn kill_when_overdue(shared: &Shared, container: &Container) -> Infallible {
+pub(super) async fn kill_when_overdue(shared: &Shared, container: &Container) -> Infallible {
     shared.stopping.cancelled().await;
     tokio::time::sleep(START_GRACE).await;
     loop {
@@ -289,21 +295,6 @@ async fn report_user(shared: &Shared, request: &Request, user: Option<LinuxConta
         user,
     };
     let _ = shared.sender.send(event).await;
-}
-
-/// The handler of the pod's RuntimeClass; empty for the default.
-async fn handler(shared: &Shared, request: &Request) -> Result<String, SpecError> {
-    let spec = request.pod.spec.as_ref();
-    let Some(class) = spec.and_then(|spec| spec.runtime_class_name.as_deref()) else {
-        return Ok(String::new());
-    };
-    // A restarted container reuses the handler of its previous run. The kubelet also looks the handler up only once, so
-    // a pod keeps it if the RuntimeClass is deleted or the API server is unreachable.
-    if let Some(handler) = previous_run(shared, request).and_then(|(_, run)| run.handler) {
-        return Ok(handler);
-    }
-    let found = shared.context.objects.runtime_handler(class).await;
-    found.map_err(|error| SpecError::Create(error.to_string()))
 }
 
 /// The directory and the record of the container's run before the attempt in `request`, if there was one.

@@ -290,6 +290,12 @@ impl Cgroups {
         }
     }
 
+    /// Confines the processes of a cgroup to `cpus`, a list such as `0-3,8`.
+    pub fn set_cpus(&self, path: &str, cpus: &str) -> io::Result<()> {
+        let file = self.file("cpuset", path, "cpuset.cpus");
+        file.map_or(Ok(()), |file| crate::text::write(file, cpus))
+    }
+
     /// Moves a process into the cgroup in every hierarchy.
     pub fn enter(&self, path: &str, pid: u32) -> io::Result<()> {
         for directory in self.directories(path) {

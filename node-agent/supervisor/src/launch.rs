@@ -5,22 +5,47 @@
 //! Invariant: every call of the OCI runtime ends within the `runtime_timeout` of the `SuperviseSpec`.
 
 use std::fs::File;
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSliceMut, PipeReader, PipeWriter};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use rustix::process::{WaitOptions, wait};
 
 use crate::process::Process;
 use crate::record::SuperviseSpec;
+
+/// How often the supervisor reaps its other children while the runtime deletes a container.
+const REAP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The supervisor's ends of a container's streams.
 pub(super) struct ContainerIo {
     pub(super) outputs: [Option<File>; 2],
     pub(super) stdin: Option<File>,
+    /// The container's ends of its pipes, if the runtime takes them at `start`. gVisor does that for a container that
+    /// joins a sandbox.
+    pub(super) for_start: Option<ContainerEnds>,
+}
+
+/// A container's ends of the pipes for its streams.
+pub(super) struct ContainerEnds {
+    stdin: Option<PipeReader>,
+    stdout: PipeWriter,
+    stderr: PipeWriter,
+}
+
+impl ContainerEnds {
+    /// Makes these the streams of a call of the runtime, which passes them on to the container.
+    fn give_to(self, command: &mut Command) {
+        command.stdout(self.stdout).stderr(self.stderr);
+        if let Some(stdin) = self.stdin {
+            command.stdin(stdin);
+        }
+    }
 }
 
 /// Calls the OCI runtime's `create`, and returns the supervisor's ends of the container's streams. Afterwards the
@@ -49,14 +74,16 @@ fn create_with_pipes(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
     command
         .args(["create", "--bundle", ".", "--pid-file", "pid"])
         .arg(&spec.id);
-    let stdin = if spec.stdin {
-        let (read, write) = io::pipe()?;
-        command.stdin(Stdio::from(read));
-        Some(File::from(OwnedFd::from(write)))
-    } else {
-        None
-    };
-    command.stdout(out_write).stderr(err_write);
+    let (in_read, in_write) = spec.stdin.then(io::pipe).transpose()?.unzip();
+    let stdin = in_write.map(|write| File::from(OwnedFd::from(write)));
+    let mut for_start = Some(ContainerEnds {
+        stdin: in_read,
+        stdout: out_write,
+        stderr: err_write,
+    });
+    if let Some(ends) = for_start.take_if(|_| spec.sandbox.is_none()) {
+        ends.give_to(&mut command);
+    }
     let status = call(spec, "create", command)?;
     let out = File::from(OwnedFd::from(out_read));
     let err = File::from(OwnedFd::from(err_read));
@@ -72,6 +99,7 @@ fn create_with_pipes(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
     Ok(ContainerIo {
         outputs: [Some(out), Some(err)],
         stdin,
+        for_start,
     })
 }
 
@@ -115,6 +143,7 @@ fn create_with_terminal(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
     Ok(ContainerIo {
         outputs: [Some(master), None],
         stdin,
+        for_start: None,
     })
 }
 
@@ -144,9 +173,12 @@ fn receive_descriptor(socket: &std::os::unix::net::UnixStream) -> io::Result<Own
 }
 
 /// Calls the OCI runtime's `start`, which lets the created container's process run.
-pub(super) fn start(spec: &SuperviseSpec) -> io::Result<()> {
+pub(super) fn start(spec: &SuperviseSpec, ends: Option<ContainerEnds>) -> io::Result<()> {
     let mut command = runtime_command(spec);
     command.args(["start", &spec.id]);
+    if let Some(ends) = ends {
+        ends.give_to(&mut command);
+    }
     if call(spec, "start", command)?.success() {
         return Ok(());
     }
@@ -155,10 +187,27 @@ pub(super) fn start(spec: &SuperviseSpec) -> io::Result<()> {
 
 /// Calls the OCI runtime's `delete --force`, which kills what is left of the container and frees its ID. Errors are
 /// ignored, so the container need not exist.
-pub fn delete(spec: &SuperviseSpec) {
+///
+/// All children of the supervisor that exit meanwhile are reaped. gVisor waits until its helper processes are gone, and
+/// they are the supervisor's children.
+pub(super) fn delete(spec: &SuperviseSpec) {
     let mut command = runtime_command(spec);
     command.args(["delete", "--force", &spec.id]);
-    let _ = call(spec, "delete", command);
+    let child = command.process_group(0).spawn();
+    let Some(runtime) = child.as_ref().ok().and_then(|it| Process::child(it.id())) else {
+        return;
+    };
+    let deadline = Instant::now() + spec.runtime_timeout;
+    loop {
+        let has_ended = runtime.ends_within(REAP_INTERVAL);
+        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+        if has_ended {
+            return;
+        }
+        if Instant::now() >= deadline {
+            return runtime.kill_group();
+        }
+    }
 }
 
 /// Runs a [`runtime_command`] and waits for its exit. At the time limit the runtime is killed, together with the helper
@@ -220,7 +269,7 @@ fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
 /// Builds a command for the OCI runtime that runs in the supervisor's working directory and logs its errors to a file.
 /// Its standard streams are pipes, which can hold the little that it prints. No stream may be the host's `/dev/null`,
 /// because crun before 1.24 changes the owner of the streams that it is given.
-fn runtime_command(spec: &SuperviseSpec) -> Command {
+pub(super) fn runtime_command(spec: &SuperviseSpec) -> Command {
     let mut command = Command::new(&spec.runtime);
     command
         .arg("--root")

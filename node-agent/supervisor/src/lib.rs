@@ -15,6 +15,7 @@
 //!
 //! ```text
 //! run                        the life of a supervisor
+//! sandboxed                  the exit of a container in a gVisor sandbox
 //! launch, pause, fence       calls of the runtime; the pause process; a fenced pod's deadline
 //! log_budget                 the CPU time for a container's output
 //! hub, mounts, record        attached clients; the root file system; the container directory
@@ -44,6 +45,7 @@ mod hub;
 mod log_budget;
 mod pause;
 mod run;
+mod sandboxed;
 
 use std::ffi::OsString;
 use std::fs::File;

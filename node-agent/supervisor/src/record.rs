@@ -63,6 +63,25 @@ pub struct SuperviseSpec {
     /// For a fenced pod, the file with the time at which the container is killed.
     #[serde(default)]
     pub deadline_file: Option<PathBuf>,
+    /// The gVisor sandbox that the container joins. `None` if the container's first process is a process of the host.
+    #[serde(default)]
+    pub sandbox: Option<SandboxSpec>,
+}
+
+/// The gVisor sandbox of a pod, which is the process of the pod's pause container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SandboxSpec {
+    /// The directory of the pause container.
+    pub pause_dir: PathBuf,
+    /// The cgroup of the pause container. It has all host processes that run the pod's containers.
+    pub cgroup_path: String,
+}
+
+impl SandboxSpec {
+    /// The records of the pause container.
+    pub fn pause(&self) -> ContainerDir {
+        ContainerDir(self.pause_dir.clone())
+    }
 }
 
 fn runtime_timeout_of_older_agents() -> Duration {
@@ -72,6 +91,7 @@ fn runtime_timeout_of_older_agents() -> Duration {
 /// The record that a supervisor writes when it has created its container, just before the container starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartedRecord {
+    /// The PID of the container's first process. For a container in a gVisor sandbox, it is that of the sandbox.
     pub pid: i32,
     /// The start time of the container's first process in clock ticks since boot (field 22 of `/proc/<pid>/stat`). It
     /// guards against reused PIDs.

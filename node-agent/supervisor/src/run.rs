@@ -19,6 +19,7 @@ use crate::hub::{Hub, Request};
 use crate::log_budget::LogBudget;
 use crate::process::{MountNamespace, Process, start_ticks};
 use crate::record::{ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id};
+use crate::sandboxed::Waiter;
 use crate::{fence, launch, mounts, staged};
 
 /// How long the supervisor keeps reading a container's output after its first process has exited. Other processes may
@@ -113,7 +114,10 @@ fn announce(word: &str) {
 struct Running {
     spec: SuperviseSpec,
     started: StartedRecord,
+    /// The child whose exit is the container's: the container's first process, or the command of `waiter`.
     process: Process,
+    /// Set for a container in a gVisor sandbox.
+    waiter: Option<Waiter>,
     hub: Hub,
     log: CriLog,
     log_budget: LogBudget,
@@ -144,11 +148,16 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     let _ = std::fs::remove_file(SOCKET);
     let listener = UnixListener::bind(SOCKET)?;
     listener.set_nonblocking(true)?;
+    if spec.sandbox.is_some() {
+        // The cgroup of a container in a sandbox has no process. It only shows the container's size to resizes and to
+        // monitoring programs.
+        cgroups.create(&spec.cgroup_path)?;
+    }
     let io = launch::create(spec)?;
     let pid = launch::read_pid()?;
     // The OCI runtime's `create` has exited, so the container's first process is now a child of the supervisor, which
-    // is a subreaper.
-    let process = Process::child(pid.cast_unsigned())
+    // is a subreaper. For a container in a sandbox, the PID is that of the sandbox.
+    let mut process = Process::child(pid.cast_unsigned())
         .ok_or_else(|| io::Error::other("cannot open the process that the runtime has created"))?;
     if spec.root_nodev {
         mounts::ensure_root_nodev(&dir.0, spec.users.as_ref(), pid)
@@ -170,17 +179,26 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     // crash from here on.
     dir.write_started(&started)?;
     if let Some(file) = &spec.deadline_file {
-        fence::enforce(file.clone(), cgroups.clone(), spec.cgroup_path.clone())?;
+        let sandbox = spec.sandbox.as_ref();
+        let cgroup = sandbox.map_or(&spec.cgroup_path, |sandbox| &sandbox.cgroup_path);
+        fence::enforce(file.clone(), cgroups.clone(), cgroup.clone())?;
     }
     let kill_files = cgroups.reserve_kill(&spec.cgroup_path);
     let mount_namespace = (*cgroups == Cgroups::NONE)
         .then(|| MountNamespace::of(&process))
         .transpose()?;
-    launch::start(spec)?;
+    launch::start(spec, io.for_start)?;
+    let mut waiter = None;
+    if let Some(sandbox) = &spec.sandbox {
+        let (output, command) = Waiter::start(spec, sandbox.pause())?;
+        waiter = Some(output);
+        process = command;
+    }
     Ok(Running {
         spec: spec.clone(),
         started,
         process,
+        waiter,
         hub: Hub::new(listener),
         log,
         log_budget: LogBudget::new(cgroups.clone(), spec.cgroup_path.clone()),
@@ -203,7 +221,13 @@ impl Running {
             self.reap();
         }
         let finished_at = Timestamp::now();
-        let oom_killed = cgroups.oom_kills(&self.spec.cgroup_path) > 0;
+        let mut oom_killed = cgroups.oom_kills(&self.spec.cgroup_path) > 0;
+        let mut memory_peak = cgroups.memory_peak(&self.spec.cgroup_path);
+        if let Some(end) = self.waiter.take().map(Waiter::end) {
+            self.exited = Some((end.exit_code, None));
+            oom_killed = end.sandbox.as_ref().is_some_and(|exit| exit.oom_killed);
+            memory_peak = end.sandbox.and_then(|exit| exit.memory_peak);
+        }
         cgroups.kill_all(&self.spec.cgroup_path);
         if let Some(namespace) = &self.mount_namespace {
             namespace.kill_all();
@@ -221,7 +245,7 @@ impl Running {
             exit_code,
             signal,
             oom_killed: oom_killed && exit_code != 0,
-            memory_peak: cgroups.memory_peak(&self.spec.cgroup_path),
+            memory_peak,
             started_at: Some(self.started.started_at),
             finished_at,
             start_error: None,
@@ -346,7 +370,8 @@ impl Running {
     }
 
     fn signal(&self, number: i32) {
-        if let Some(signal) = crate::protocol::signal(number) {
+        // The agent signals a container in a sandbox through the runtime.
+        if let Some(signal) = crate::protocol::signal(number).filter(|_| self.waiter.is_none()) {
             self.process.signal(signal);
         }
     }
@@ -371,7 +396,7 @@ impl Running {
                     return;
                 }
             };
-            if pid.as_raw_pid() == self.started.pid {
+            if pid.as_raw_pid() == self.process.pid() {
                 self.exited = Some(end);
             }
         }

@@ -140,6 +140,7 @@ impl Node {
             images: Arc::new(DirectoryImage(dir.join("image"))),
             volumes: Arc::new(PlainVolumes),
             devices: None,
+            cpus: None,
             network: Arc::new(LoopbackNetwork),
             objects: Arc::new(NoObjects),
             api: api.clone(),

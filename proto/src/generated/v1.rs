@@ -324,6 +324,8 @@ pub struct ListResponse {
 pub struct AllocatableResponse {
     #[prost(message, repeated, tag = "1")]
     pub devices: ::prost::alloc::vec::Vec<ContainerDevices>,
+    #[prost(int64, repeated, tag = "2")]
+    pub cpu_ids: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
@@ -352,6 +354,8 @@ pub struct ContainerResources {
     pub name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub devices: ::prost::alloc::vec::Vec<ContainerDevices>,
+    #[prost(int64, repeated, tag = "3")]
+    pub cpu_ids: ::prost::alloc::vec::Vec<i64>,
     #[prost(message, repeated, tag = "5")]
     pub dynamic_resources: ::prost::alloc::vec::Vec<DynamicResource>,
 }

@@ -40,6 +40,7 @@ fn evaluate_on(taints: Value, pressures: Pressures, others: &[&Pod], pod: &Pod) 
         pressures,
         sysctls: &Allowed::default(),
         apparmor: false,
+        cpus: None,
     };
     match node_state.evaluate(others, pod) {
         Ok(shortfalls) if shortfalls.is_empty() => "runs".to_owned(),

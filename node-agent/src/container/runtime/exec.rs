@@ -14,11 +14,11 @@ use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
 
 use super::gate::Gated;
-use super::{Container, ExecOutput, OciRuntime, RuntimeError, pty};
+use super::{Container, ExecOutput, OciRuntime, RuntimeError, gvisor, pty};
 use crate::cgroup::Cgroups;
 use crate::supervisor::launch::last_logged;
 use crate::supervisor::process::{MountNamespace, Process};
-use crate::supervisor::record::ContainerDir;
+use crate::supervisor::record::{ContainerDir, SuperviseSpec};
 use crate::traits::{StreamExit, StreamRequest, StreamSession, TerminalSize};
 
 /// How many bytes of a synchronous exec's output are kept.
@@ -50,6 +50,8 @@ struct ExecFiles {
     cgroup: (Cgroups, String),
     /// The container's directory. On a node without cgroups, its mount namespace takes the place of its cgroup.
     container: ContainerDir,
+    /// The container's spec if it runs in gVisor. The PID in the exec's PID file is then one inside the sandbox.
+    gvisor: Option<SuperviseSpec>,
 }
 
 impl Drop for ExecFiles {
@@ -113,6 +115,7 @@ fn describe(
         start_timeout: runtime.settings.request_timeout,
         cgroup: (runtime.cgroups.clone(), spec.cgroup_path.clone()),
         container: container.dir.clone(),
+        gvisor: gvisor::is_runsc(&spec.runtime).then(|| spec.clone()),
     };
     let bytes =
         serde_json::to_vec(&process).map_err(|error| RuntimeError::Failed(error.to_string()))?;
@@ -123,11 +126,13 @@ fn describe(
         .arg(&files.log)
         .args(["--log-format", "json", "exec"])
         .arg("--process")
-        .arg(&files.process)
-        .arg("--pid-file")
-        .arg(&files.pid);
-    if tty {
-        call.arg("--tty");
+        .arg(&files.process);
+    if files.gvisor.is_some() {
+        // gVisor has no flag for a terminal. It looks at its own streams.
+        call.arg("--internal-pid-file").arg(&files.pid);
+    } else {
+        call.arg("--pid-file").arg(&files.pid);
+        call.args(tty.then_some("--tty"));
     }
     call.arg(&container.id).kill_on_drop(true);
     Ok((call, files))
@@ -138,6 +143,9 @@ fn describe(
 async fn kill_process(files: &ExecFiles) {
     let text = std::fs::read_to_string(&files.pid).unwrap_or_default();
     if let Ok(pid) = text.trim().parse::<i32>() {
+        if let Some(spec) = &files.gvisor {
+            return gvisor::kill_exec(spec, pid).await;
+        }
         let (cgroups, path) = files.cgroup.clone();
         let container = files.container.clone();
         let kill = move || {

@@ -35,7 +35,7 @@ pub(super) fn capabilities(request: &NetworkRequest) -> Result<Map<String, Value
     let annotations = request.pod.metadata.annotations.clone().unwrap_or_default();
     let mut bandwidth = Map::new();
     for direction in ["ingress", "egress"] {
-        let key = format!("kubernetes.io/{direction}-bandwidth");
+        let key = crate::traits::bandwidth_key(direction);
         let Some(text) = annotations.get(&key) else {
             continue;
         };

@@ -89,6 +89,7 @@ impl PodMachine {
             Event::SandboxFailed { message } if self.sandbox == SetupState::Making => {
                 self.sandbox_failed(&message, now);
             }
+            Event::SandboxDied { cause } => self.sandbox_died(&cause),
             Event::SandboxGone { error: None } => self.sandbox = SetupState::Gone,
             Event::SandboxGone {
                 error: Some(message),

@@ -5,14 +5,12 @@
 //! WebSocket channels cannot be half-closed, so the forwarding of a port ends once the program in the pod has ended its
 //! output. The forwarding of all ports ends when the WebSocket closes.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{FusedFuture, FutureExt, join_all};
 use tokio::sync::mpsc;
 
-use super::{Outgoing, connect_and_copy};
+use super::{Outgoing, PodPorts, connect_and_copy};
 use crate::server::query::{Query, QueryError};
 use crate::server::remote::{BACKLOG, LAST_INPUT};
 use crate::server::websocket::{Framing, Socket, close, write};
@@ -62,7 +60,7 @@ pub(super) fn ports(query: &Query) -> Result<Vec<u16>, QueryError> {
 
 /// Forwards data between the WebSocket's channels and the pod's `ports`, until all connections have ended or the client
 /// disconnects.
-pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], netns: Option<&Path>) {
+pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], pod: &PodPorts) {
     let (mut sink, mut source) = socket.split();
     let (frames, outgoing) = mpsc::channel(BACKLOG);
     let mut inputs = Vec::new();
@@ -82,7 +80,7 @@ pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], net
             error.send(port_bytes).await;
             let data = Outgoing::Channel(data);
             let error = Outgoing::Channel(error);
-            connect_and_copy(netns, port, incoming, &data, &error).await;
+            connect_and_copy(pod, port, incoming, &data, &error).await;
         });
     }
     drop(frames); // the socket closes with the last connection

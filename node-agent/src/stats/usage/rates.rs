@@ -21,6 +21,16 @@ pub struct Rate {
     pub window: Duration,
 }
 
+impl Rate {
+    /// The rate at which `cpu_nanos` were used within `window`. `None` if the window is too short.
+    pub(super) fn over(cpu_nanos: u64, window: Duration) -> Option<Self> {
+        let window = Some(window).filter(|it| *it >= WINDOW_MIN)?;
+        let nano_cores = u128::from(cpu_nanos) * 1_000_000_000 / window.as_nanos();
+        let nano_cores = u64::try_from(nano_cores).ok()?;
+        Some(Self { nano_cores, window })
+    }
+}
+
 /// Recent CPU counters in nanoseconds, by cgroup.
 #[derive(Default)]
 pub struct Rates(Mutex<HashMap<String, VecDeque<(Instant, u64)>>>);
@@ -44,10 +54,10 @@ impl Rates {
     /// `None` if there is no sample, the window is too short, or the counter has gone down.
     pub(super) fn of(&self, group: &str, cpu_nanos: u64, now: Instant) -> Option<Rate> {
         let (at, before) = *self.0.lock().get(group)?.front()?;
-        let window = Some(now.saturating_duration_since(at)).filter(|it| *it >= WINDOW_MIN)?;
-        let used = u128::from(cpu_nanos.checked_sub(before)?);
-        let nano_cores = u64::try_from(used * 1_000_000_000 / window.as_nanos()).ok()?;
-        Some(Rate { nano_cores, window })
+        Rate::over(
+            cpu_nanos.checked_sub(before)?,
+            now.saturating_duration_since(at),
+        )
     }
 
     /// Drops the cgroups that are no longer sampled.
