@@ -79,7 +79,7 @@ e2e: export CORTEN_ORACLE_COUNT = $(COUNT)
 e2e: root setup-test ## One suite's short and long tests: SUITE=upgrade, chart, upstream, ...; SEED= and COUNT= vary random cases
 	@$(ENV); recorded "make e2e $(MAKEOVERRIDES)" xtask/test.sh suite "$(SUITE)"
 
-conformance: root setup-test ## Upstream's own suite against a lab, or with ROOTLESS=1 a rootless cluster: LABELS=, FOCUS=, SKIP=, CONTENT=json, PROCS=, NAT=1, LOOK=1
+conformance: root setup-test ## Upstream's own suite against a lab, or with ROOTLESS=1 a rootless cluster: LABELS=, FOCUS=, SKIP=, CONTENT=json, PROCS=, NAT=1, CILIUM=, LOOK=1
 	@xtask/setup/packages.sh conformance
 	@xtask/setup/conformance.sh
 	@xtask/conformance.sh

@@ -45,8 +45,15 @@ install_for() {
         *" cri::crictl_"*) $tools crictl kubelet ;;
         *" storage::snapshots::upstreams_"*) $tools snapshot-{controller,manifests} ;;
         *" pod_lifecycle::"*) $tools kubelet-1.37 pod-printer ;;
+        *" gvisor::"*_a_kubelet) $tools runsc containerd-shim-runsc-v1 kubelet ;;
+        *" gvisor::"*) $tools runsc ;;
+        *" cpus::numa::"*) xtask/setup/guest.sh; $tools kubelet ;;
+        *" cpus::oracle::"*) $tools cpu-oracle ;;
         *generic_device_plugin*) $tools generic-device-plugin{,-manifest} ;;
         *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;
+        *" bgp::"*_frr_*) xtask/setup/frr.sh; $tools metallb-{controller,speaker,manifests} frr-k8s-{controller,metrics,reloader,status,statuscleaner} ;;
+        *" bgp::"*) xtask/setup/packages.sh bgp; $tools metallb-{controller,speaker,manifests} ;;
+        *" cni::cilium::"*) $tools cilium ;;
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
         *" nfs::"*::*) xtask/setup/guest.sh ;;
         *" guest::"*) xtask/setup/guest.sh ;;

@@ -12,6 +12,7 @@ use corten::cluster::Stack;
 use corten::cluster::roles::Role;
 use corten::dev::lab::Shape;
 
+use crate::cilium;
 use crate::cluster::{Cluster, step};
 
 mod hosts;
@@ -91,6 +92,9 @@ pub struct Options {
     /// webhooks and aggregation run. The results are printed, and not recorded.
     #[arg(long, conflicts_with_all = ["rootless", "members", "nodes", "zones", "resume"])]
     nat: bool,
+    /// Test a lab whose pod network is Cilium's. The results are printed, and not recorded.
+    #[arg(long, value_enum, conflicts_with_all = ["rootless", "nat", "ip_family", "resume"])]
+    cilium: Option<cilium::Mode>,
     /// The number of store members in the lab, each with an API server.
     #[arg(long, default_value_t = 1)]
     members: u8,
@@ -225,7 +229,12 @@ fn run_in_lab(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
     if options.nat {
         cluster.lab().masquerade(nat::WORKER)?;
     }
-    let _namespaces = hosts::MountNamespaces::create(cluster.lab())?;
+    let mut more_mounts = "";
+    if let Some(mode) = options.cilium {
+        cilium::configure(&cluster, mode)?;
+        more_mounts = cilium::MOUNTS;
+    }
+    let _namespaces = hosts::prepare(cluster.lab(), more_mounts)?;
     let mirror = cluster.registry().url();
     cluster.lab().add_registry(images::UPSTREAM, &mirror)?;
     images::push(&options.programs, cluster.dir(), |recipe, tag| {
@@ -240,6 +249,9 @@ fn run_in_lab(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
         }
     }
     let cluster = cluster.run()?;
+    if let Some(mode) = options.cilium {
+        cilium::install(&cluster, mode)?;
+    }
     configure(&cluster, options)?;
     if is_selected(SNAPSHOT_LABEL) {
         crate::snapshots::install_controller(&cluster, &options.programs)?;
@@ -255,8 +267,9 @@ fn run_in_lab(options: &Options, commit: &str, tests: &Tests) -> Result<()> {
         run_parts(options, &Target { nodes: 1, ..target }, tests, |_| Ok(()))?;
         return nat::check_dials(&cluster);
     }
-    run_parts(options, &target, tests, |outcomes| {
-        save(options, commit, tests, outcomes)
+    run_parts(options, &target, tests, |outcomes| match options.cilium {
+        Some(_) => Ok(()),
+        None => save(options, commit, tests, outcomes),
     })
 }
 

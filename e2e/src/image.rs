@@ -14,6 +14,8 @@ use sha2::{Digest, Sha256};
 pub struct Recipe {
     /// Executable files to put in the image, as (path, content).
     pub files: Vec<(String, String)>,
+    /// A tar archive with a whole root file system. An image that has one gets neither busybox nor any other file.
+    pub root_archive: Option<PathBuf>,
     /// The image's entrypoint.
     pub entrypoint: Vec<String>,
     /// The image's command.
@@ -116,7 +118,10 @@ const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 
 /// Writes a docker archive of `recipe` under the name `tag`; returns its path.
 pub fn build(recipe: &Recipe, tag: &str, dir: &Path) -> Result<PathBuf> {
-    let layer = layer(recipe)?;
+    let layer = match &recipe.root_archive {
+        Some(path) => std::fs::read(path).with_context(|| path.display().to_string())?,
+        None => layer(recipe)?,
+    };
     let diff_id = format!("sha256:{}", hex::encode(Sha256::digest(&layer)));
     let mut env = vec![PATH.to_owned()];
     env.extend(recipe.env.iter().cloned());
@@ -232,7 +237,8 @@ fn with_libraries(programs: &[&str]) -> Result<BTreeSet<String>> {
         // on its line.
         for line in String::from_utf8_lossy(&out.stdout).lines() {
             let path = line.split_whitespace().find(|word| word.starts_with('/'));
-            found.extend(path.map(str::to_owned));
+            // A program may find its libraries relative to itself, and an archive cannot hold a path with `..`.
+            found.extend(path.map(|path| path.replace("/bin/../", "/")));
         }
         found.insert((*program).to_owned());
     }

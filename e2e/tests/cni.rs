@@ -1,6 +1,7 @@
 //! Tests the node agent with Debian's CNI plugins: what the plugins receive, and that no fault leaks an address, an
 //! interface or a rule. The suites `services`, `policies`, `ingress` and `dual_stack` also run on these plugins.
 
+mod cilium;
 mod faults;
 mod flannel;
 mod switches;

@@ -88,6 +88,8 @@ for group in "$@"; do
             need_debian uidmap passt
             # Debian's package would replace the containerd of Docker's own packages, and remove Docker with it.
             need containerd ;;
+        bgp) need bird bird2 bird; need mmdebstrap ;;
+        bpf) need_debian clang-19 ;;
         builders) need buildah ;;
         vm-amd64 | vm-arm64)
             qemu=(qemu-system-x86 qemu-utils)

@@ -26,6 +26,7 @@ go_build() {
     # These pin other versions of client-go than the programs that are shipped or measured, so they share few compiled packages with those.
     case "$name" in
         aws-* | crictl | csi-* | flanneld | gateway-* | go-clients | helm-3 | kubectl-1.* | snapshot-controller) command+=("$go_quick_build") ;;
+        frr-k8s-* | metallb-*) command+=("$go_quick_build") ;;
     esac
     (cd "$module" && CGO_ENABLED=$cgo GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
 }
@@ -141,6 +142,11 @@ for name in "$@"; do
         cargo-machete) once 0.9.1 cargo_build 0.9.1 ;;
         cargo-nextest) once 0.9.132 cargo_build 0.9.132 ;;
         cel-oracle | coredns | envtest-bench | kube-apiserver | kubectl | oracle) go_tool "$name" . ;;
+        cilium)
+            "$CORTEN_ROOT/xtask/setup/packages.sh" bpf
+            once "$(go_digest "$tools/$name")" "$CORTEN_ROOT/xtask/setup/cilium.sh" "$bin/$name" ;;
+        containerd-shim-runsc-v1) go_tool gvisor gvisor.dev/gvisor/shim ;;
+        cpu-oracle) go_tool ../conformance ./cpu-oracle ;;
         crictl) go_tool crictl sigs.k8s.io/cri-tools/cmd/crictl ;;
         csi-attacher) go_tool csi $csi/external-attacher/v4/cmd/csi-attacher ;;
         csi-node-driver-registrar) go_tool csi $csi/node-driver-registrar/cmd/csi-node-driver-registrar ;;
@@ -155,6 +161,9 @@ for name in "$@"; do
         flanneld) go_tool flannel github.com/flannel-io/flannel ;;
         flannel-manifest) once "$(digest "$tools/flannel")" go_file flannel github.com/flannel-io/flannel Documentation/kube-flannel.yml ;;
         flannel-plugin) go_tool flannel-plugin github.com/containernetworking/plugins/plugins/meta/flannel ;;
+        frr-k8s-controller) go_tool metallb github.com/metallb/frr-k8s/cmd/frr-k8s-controller ;;
+        frr-k8s-metrics | frr-k8s-status | frr-k8s-statuscleaner) go_tool metallb "github.com/metallb/frr-k8s/cmd/${name##*-}" ;;
+        frr-k8s-reloader) once "$(digest "$tools/metallb")" go_file metallb github.com/metallb/frr-k8s cmd/reloader/frr-reloader.sh ;;
         gatekeeper-chart) once "$(go_digest "$tools/ecosystem")" go_file ecosystem github.com/open-policy-agent/gatekeeper/v3 charts/gatekeeper ;;
         gateway-conformance) go_tool "$name" . ;;
         gateway-echo) go_tool gateway-conformance sigs.k8s.io/gateway-api/conformance/echo-basic ;;
@@ -181,6 +190,8 @@ for name in "$@"; do
         kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
         mdbook) once 0.5.2 cargo_build 0.5.2 ;;
+        metallb-controller | metallb-speaker) go_tool metallb "go.universe.tf/metallb/${name#*-}" ;;
+        metallb-manifests) once "$(digest "$tools/metallb")" go_file metallb go.universe.tf/metallb config/manifests ;;
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
         minio) optional_minio 2025.01.20.14.49.07 ;;
         moto) once "$(digest "$tools/cloud-provider-aws" -name requirements.txt)" python_environment cloud-provider-aws ;;
@@ -194,6 +205,7 @@ for name in "$@"; do
         runc-amd64) runc_for x86_64 ;;
         runc-arm64) runc_for aarch64 ;;
         runc-notice) once "$(digest "$tools/runc")" go_file runc github.com/opencontainers/runc NOTICE ;;
+        runsc) go_tool gvisor gvisor.dev/gvisor/runsc ;;
         scheduler-oracle) go_tool kube-apiserver ./scheduler-oracle ;;
         snapshot-controller) go_tool "$name" $csi/external-snapshotter/v8/cmd/snapshot-controller ;;
         snapshot-manifests) once "$(digest "$tools/snapshot-controller")" snapshot_manifests ;;
