@@ -82,6 +82,13 @@ pub async fn check_addresses(
     Ok(())
 }
 
+/// Whether an upstream kubelet runs the pods of `node`, which then names another container runtime than Corten's own.
+fn has_kubelet(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    let runtime = info.map_or("", |info| &info.container_runtime_version);
+    !runtime.is_empty() && !runtime.starts_with(corten_node_agent::pod::status::ID_SCHEME)
+}
+
 /// The units that a change from `current` to `next` restarts. The key is a list of unit names, and the value has the
 /// hosts on which exactly those restart. Hosts on which nothing restarts are left out.
 pub fn restarts(
@@ -93,6 +100,7 @@ pub fn restarts(
     let affected = |node: &Node| {
         let mut before = server.clone();
         before.host.kind = objects::kind_of(node);
+        before.host.has_kubelet = has_kubelet(node);
         let mut after = before.clone();
         before.cluster = objects::part_for(node, current);
         after.cluster = objects::part_for(node, next);
@@ -109,6 +117,7 @@ pub fn restarts(
     let mut found = BTreeMap::<_, Vec<String>>::new();
     for node in nodes {
         let class = [current, next].map(|document| objects::class_of(node, document));
+        let class = (class, has_kubelet(node));
         if !by_class.contains_key(&class) {
             by_class.insert(class.clone(), affected(node)?);
         }

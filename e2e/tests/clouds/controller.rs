@@ -294,7 +294,7 @@ fn route(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
         );
     }
     pods_reach_each_other(cluster)?;
-    cluster.corten("h1", &["config", "unset", "roles.node-agent.overlay"])?;
+    cluster.corten("h1", &["config", "set", "roles.node-agent.overlay=vxlan"])?;
     Ok(())
 }
 

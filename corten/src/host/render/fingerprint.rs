@@ -53,6 +53,8 @@ fn of_host(installation: &Installation, unit: Unit, source: Source) -> Result<St
     if let Unit::Role(role) = unit {
         paths = read_at_start(role, &super::render(installation, role)?.parse()?);
         local = local_overrides(layout, role)?;
+    } else if installation.host.has_kubelet {
+        local = local_overrides(layout, Role::NodeAgent)?;
     }
     let (settings, files) = settings_and_files(installation, unit, local)?;
     paths.extend(files.keys().map(|name| layout.config_dir().join(name)));
@@ -122,6 +124,12 @@ fn settings_and_files(
             };
             (toml::to_string(&own)?, cluster.files_of_backups())
         }
+        // On a worker with a kubelet, the host daemon runs the pod network with the node agent's settings.
+        Unit::Host if installation.host.has_kubelet => {
+            let of_agent = settings_and_files(installation, Role::NodeAgent.into(), local)?.0;
+            let settings = toml::to_string(&cluster.networks)? + &of_agent;
+            (settings, Default::default())
+        }
         Unit::Host => (toml::to_string(&cluster.networks)?, Default::default()),
         Unit::Role(role) => {
             let mut host = installation.clone();
@@ -182,6 +190,7 @@ fn path(installation: &Installation, unit: Unit) -> PathBuf {
 mod tests {
     use super::*;
     use crate::cluster::Member;
+    use crate::host::config::Kind;
 
     const AUDIT: &str =
         "roles.apiserver.security.audit_policy_file = 'files/audit'\nfiles.'files/audit' = ";
@@ -200,6 +209,20 @@ mod tests {
         assert!(is_outdated(&installation, unit).unwrap());
         record_start(&installation, unit);
         assert!(is_current(&installation, unit).unwrap());
+    }
+
+    #[test]
+    fn the_node_agents_settings_outdate_the_host_daemon_only_beside_a_kubelet() {
+        for has_kubelet in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut installation = Installation::example(dir.path());
+            installation.host.kind = Kind::Node;
+            installation.host.has_kubelet = has_kubelet;
+            record_start(&installation, Unit::Host);
+            let changed = ClusterConfig::parse("roles.node-agent.overlay = 'direct'").unwrap();
+            installation.cluster.roles = changed.roles;
+            assert_eq!(is_outdated(&installation, Unit::Host).unwrap(), has_kubelet);
+        }
     }
 
     #[test]
