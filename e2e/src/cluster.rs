@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::registry::Registry;
 use crate::wait::{has, until};
 
-pub use network::Network;
+pub use network::{KUBELET_SCRIPT, Network};
 
 /// The parent directory of test labs, separate from any that a user runs.
 const ROOT: &str = "/var/lib/corten-e2e";
@@ -203,16 +203,13 @@ impl Cluster {
         self.kubectl_with(&["apply", "-f", "-"], manifest)
     }
 
-    /// Waits until pods are Ready.
+    /// Waits until pods are Ready. An error has the events of the pod that is not.
     pub fn ready(&self, pods: &[&str], limit: Duration) -> Result<()> {
         let limit = format!("--timeout={}s", limit.as_secs());
         for pod in pods {
-            self.kubectl(&[
-                "wait",
-                "--for=condition=Ready",
-                &format!("pod/{pod}"),
-                &limit,
-            ])?;
+            let pod = format!("pod/{pod}");
+            let waited = self.kubectl(&["wait", "--for=condition=Ready", &pod, &limit]);
+            waited.with_context(|| self.kubectl(&["events", "--for", &pod]).unwrap_or_default())?;
         }
         Ok(())
     }

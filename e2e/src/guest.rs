@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use corten::cluster::roles::Role;
 use corten::dev::lab::{Host, Lab};
 
-use crate::cluster::{Cluster, binary, step};
+use crate::cluster::{Cluster, KUBELET_SCRIPT, binary, step, tool};
 use crate::machine::output;
 use crate::vm::TIMEOUT;
 use crate::wait::until;
@@ -40,6 +40,10 @@ const BRIDGE_TO_GUEST: &str =
 pub struct Guest {
     /// The number of virtual CPUs, from the next [`Self::power_on`]. It is 1 unless a test changes it.
     pub cpus: u8,
+    /// Further arguments for QEMU, separated by spaces, from the next [`Self::power_on`].
+    pub qemu_arguments: &'static str,
+    /// Further arguments for the kernel, from the next [`Self::power_on`]. `security=selinux` loads Debian's policy.
+    pub kernel_arguments: &'static str,
     lab: Lab,
     host: Host,
     /// The directory with the guest's disks and the log of its console.
@@ -66,6 +70,8 @@ impl Guest {
         let host = found.context("the lab has no such host")?.clone();
         let guest = Self {
             cpus: 1,
+            qemu_arguments: "",
+            kernel_arguments: "",
             dir: lab.plan().host_dir(&host).join("guest"),
             base: Path::new(&cache).join("guest"),
             lab,
@@ -101,7 +107,11 @@ impl Guest {
         qemu.arg(format!("--net=/run/netns/{namespace}"))
             .args(["setpriv", "--pdeathsig=KILL", "qemu-system-x86_64"])
             .args(arguments.split(' '))
-            .args(["-append", kernel_arguments])
+            .args(self.qemu_arguments.split_whitespace())
+            .args([
+                "-append",
+                &format!("{kernel_arguments} {}", self.kernel_arguments),
+            ])
             .arg("-kernel")
             .arg(self.base.join("kernel"))
             .arg("-initrd")
@@ -129,6 +139,19 @@ impl Guest {
         }
         step(&format!("the guest {name} is up"));
         Ok(())
+    }
+
+    /// Copies a file of this machine to the path `target` in the running guest, where it is executable.
+    pub fn copy(&self, source: &Path, target: &str) -> Result<()> {
+        let mut install = self.lab.on_host(&self.host.name, "install")?;
+        install.args(["-D", "/dev/stdin", target]);
+        output(install.stdin(std::fs::File::open(source)?)).map(drop)
+    }
+
+    /// Gives the running guest what [`Cluster::start_kubelet`] needs. It has containerd already.
+    pub fn install_kubelet(&self) -> Result<()> {
+        self.copy(&tool("kubelet")?, "/usr/bin/kubelet")?;
+        self.copy(KUBELET_SCRIPT.as_ref(), KUBELET_SCRIPT)
     }
 
     /// Simulates a power cut by killing QEMU. The guest loses its page cache, but nothing that its disk has accepted.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use corten::cluster::roles::Role;
 use corten_e2e::background::Background;
-use corten_e2e::cluster::{Cluster, Network, step, tool};
+use corten_e2e::cluster::{Cluster, step, tool};
+use corten_e2e::guest::Guest;
 use corten_e2e::image::web;
 use corten_e2e::machine::output;
 use corten_e2e::wait::{eventually, has};
@@ -19,7 +20,15 @@ const CLASS: &str =
 #[test]
 #[ignore = "make e2e SUITE=gvisor"]
 fn pods_in_gvisor_behave_as_under_a_kubelet() -> Result<()> {
-    let cluster = prepare("gvisork", 2)?.run_on(Network::Kubelet)?;
+    let mut cluster = prepare("gvisork", 2)?;
+    // gVisor's shim lowers its OOM score, which root may not do on every machine. So the kubelet's host is a guest.
+    let guest = Guest::start(&cluster, "h2")?;
+    guest.install_kubelet()?;
+    for name in ["runsc", "containerd-shim-runsc-v1"] {
+        guest.copy(&tool(name)?, &format!("/usr/bin/{name}"))?;
+    }
+    cluster.init("h1", &["--no-taint"])?;
+    cluster.join_kubelet()?;
     cluster.apply(CLASS)?;
     for node in ["h2", "h1"] {
         containers_share_one_sandbox(&cluster, node)?;
@@ -176,9 +185,10 @@ fn a_dead_sandbox_is_replaced(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 fn exit_codes_and_messages_are_reported(cluster: &Cluster, node: &str) -> Result<()> {
-    step(&format!("{node}: a pod fails"));
-    let script = "echo last words > /dev/termination-log; exit 5";
-    let container = json!({"name": "c", "image": IMAGE, "command": ["sh", "-c", script]});
+    step(&format!("{node}: a pod with a terminal fails"));
+    let script = "test -t 1 && echo last words > /dev/termination-log; exit 5";
+    let container =
+        json!({"name": "c", "image": IMAGE, "tty": true, "command": ["sh", "-c", script]});
     let spec = json!({"restartPolicy": "Never", "containers": [container]});
     let name = format!("failing-{node}");
     cluster.apply(&pod(&name, node, spec))?;
@@ -211,15 +221,12 @@ fn restarted(cluster: &Cluster, pod: &str, container: &str, count: u32) -> Resul
     })
 }
 
-/// The host's PIDs of the sandboxes in the cgroup of a pod. gVisor's stub processes have no command line, and do not count.
-fn sandboxes(cluster: &Cluster, pod: &str) -> Result<Vec<u32>> {
-    let uid = cluster.field("pod", pod, "/metadata/uid")?;
-    let is_sandbox = |pid: &u32| {
-        let read = |file| std::fs::read_to_string(format!("/proc/{pid}/{file}"));
-        read("cmdline").is_ok_and(|line| line.starts_with("runsc-sandbox"))
-            && read("cgroup").is_ok_and(|cgroups| cgroups.contains(&uid))
-    };
-    let entries = std::fs::read_dir("/proc")?.flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    Ok(pids.filter(is_sandbox).collect())
+/// The PIDs of the sandboxes in the cgroup of the pod that has the name of its `node`.
+fn sandboxes(cluster: &Cluster, node: &str) -> Result<Vec<u32>> {
+    let uid = cluster.field("pod", node, "/metadata/uid")?;
+    let script = format!(
+        "for pid in $(pgrep -f ^runsc-sandbox); do if grep -qs {uid} /proc/$pid/cgroup; then echo $pid; fi; done"
+    );
+    let pids = cluster.on(node, &["sh", "-c", &script])?;
+    pids.lines().map(|pid| Ok(pid.parse()?)).collect()
 }

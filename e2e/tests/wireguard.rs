@@ -45,7 +45,7 @@ fn a_host_that_cannot_encrypt_takes_the_change_back() -> Result<()> {
 #[ignore = "needs QEMU: make e2e SUITE=wireguard"]
 fn encryption_is_turned_on_and_off_under_open_connections() -> Result<()> {
     let hosts = Hosts::start("wgswitch", Stack::Dual, 1, None)?;
-    hosts::hold(|| switch::run(&hosts))
+    switch::run(&hosts)
 }
 
 #[test]

@@ -360,45 +360,47 @@ impl Subject<'_> {
                 ),
             );
         };
+        Some(self.refused_address(message))
+    }
+
+    /// The cause for a Service whose load balancer has refused it an address with `message`.
+    fn refused_address(&self, message: &str) -> Cause {
         let cause = self.cause(Reason::NoLoadBalancerAddress, message);
         let taken = NoAddress::taken_port(message);
-        Some(
-            if let Some(position) = self
-                .spec
-                .ports
-                .iter()
-                .flatten()
-                .position(|it| Some(it.port) == taken)
-            {
-                let patch = json!([{"op": "replace", "path": format!("/spec/ports/{position}/port"), "value": "<PORT>"}]);
-                cause.fix(
-                    "Choose another port.",
-                    self.object
-                        .json_patch(&patch)
-                        .replace("\"<PORT>\"", "<PORT>"),
-                )
-            } else if NoAddress::is_about_requested(message) {
-                cause.fix(
-                    "Let the controller choose the address.",
-                    self.object
-                        .patch(&json!({"spec": {"loadBalancerIP": null}})),
-                )
-            } else if message == NoAddress::Contested.to_string() {
-                cause.fix(
-                    "On a server, leave the Services without a class to the other load balancer.",
-                    "corten config set roles.controllers.load_balancer_require_class=true"
-                        .to_owned(),
-                )
-            } else if let Some(pool) = NoAddress::pool(message) {
-                let pools = ObjectRef::new("", "ConfigMap", "kube-system", POOLS_CONFIG_MAP);
-                cause.fix(
-                    format!("Give the pool {pool} enough addresses."),
-                    pools.kubectl("edit", ""),
-                )
-            } else {
-                cause.describe(&self.object)
-            },
-        )
+        if let Some(position) = self
+            .spec
+            .ports
+            .iter()
+            .flatten()
+            .position(|it| Some(it.port) == taken)
+        {
+            let patch = json!([{"op": "replace", "path": format!("/spec/ports/{position}/port"), "value": "<PORT>"}]);
+            cause.fix(
+                "Choose another port.",
+                self.object
+                    .json_patch(&patch)
+                    .replace("\"<PORT>\"", "<PORT>"),
+            )
+        } else if NoAddress::is_about_requested(message) {
+            cause.fix(
+                "Let the controller choose the address.",
+                self.object
+                    .patch(&json!({"spec": {"loadBalancerIP": null}})),
+            )
+        } else if message == NoAddress::Contested.to_string() {
+            cause.fix(
+                "On a server, leave the Services without a class to the other load balancer.",
+                "corten config set roles.controllers.load_balancer_require_class=true".to_owned(),
+            )
+        } else if let Some(pool) = NoAddress::pool(message) {
+            let pools = ObjectRef::new("", "ConfigMap", "kube-system", POOLS_CONFIG_MAP);
+            cause.fix(
+                format!("Give the pool {pool} enough addresses."),
+                pools.kubectl("edit", ""),
+            )
+        } else {
+            cause.describe(&self.object)
+        }
     }
 }
 

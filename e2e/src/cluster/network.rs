@@ -16,6 +16,9 @@ use crate::wait::until;
 /// kubelet's logs are kept with the roles' logs.
 const KUBELET_HOME: &str = "var/log/corten";
 
+/// The script that runs upstream's kubelet with containerd.
+pub const KUBELET_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/kubelet/run.sh");
+
 /// The kind of network that connects a lab's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Network {
@@ -87,6 +90,16 @@ impl Cluster {
         self.run()?.wait_for_nodes()
     }
 
+    /// Joins the host `h2` to the cluster of `h1` with upstream's kubelet, and waits until its node is Ready.
+    pub fn join_kubelet(&mut self) -> Result<()> {
+        self.join("h2", &self.token("h1", "node")?, &["--kubelet"])?;
+        self.start_kubelet("kubelet")?;
+        for condition in ["--for=create", "--for=condition=Ready"] {
+            self.kubectl(&["wait", condition, "node/h2", "--timeout=300s"])?;
+        }
+        Ok(())
+    }
+
     /// Starts containerd and the kubelet `program` on the host `h2`, which must have joined with `--kubelet`. If they
     /// already run, they are restarted, which ends their pods.
     pub fn start_kubelet(&mut self, program: &str) -> Result<()> {
@@ -100,15 +113,13 @@ impl Cluster {
         };
         self.push(&pause, "pause:1")?;
         let home = self.layout("h2")?.root.join(KUBELET_HOME);
-        let mut command = self.lab().on_host(
-            "h2",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/tools/kubelet/run.sh"),
-        )?;
+        // A guest gets only a command line, so `env` sets the directory and the variables.
+        let mut command = self.lab().on_host("h2", "env")?;
         command
-            .arg("registry.test/pause:1")
-            .current_dir(home)
-            .env("KUBELET", program)
-            .env("no_proxy", "*")
+            .arg("--chdir")
+            .arg(home)
+            .args([&format!("KUBELET={program}"), "no_proxy=*"])
+            .args([KUBELET_SCRIPT, "registry.test/pause:1"])
             .stdin(Stdio::piped());
         self.kubelet = Some(command.spawn()?);
         Ok(())

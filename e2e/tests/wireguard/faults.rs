@@ -4,12 +4,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::step;
 use corten_e2e::wait::has;
 use serde_json::json;
 
-use super::hosts::{EXTERNAL_IP, Hosts, WORKERS, hold, is_clean, wait};
+use super::hosts::{EXTERNAL_IP, Hosts, WORKERS, is_clean, wait};
 
 /// The MTU of pods: 1500 bytes, less the headers of IPv6, UDP and WireGuard.
 const MTU: u32 = 1420;
@@ -28,15 +28,15 @@ pub(super) fn run(hosts: &mut Hosts) -> Result<()> {
     )?;
     let of_h2 = hosts.pod_ips("h2")?[0];
     hosts.bash("h3", &format!("detach pod bash -c 'flood {of_h2}'"))?;
-    hold(|| hosts.pods_have_mtu(MTU))?;
-    hold(|| hosts.wg_agrees_with_nodes(&[]))?;
-    hold(|| without_a_key(hosts))?;
-    hold(|| with_a_foreign_key(hosts))?;
-    hold(|| without_agent_and_device(hosts))?;
-    hold(|| behind_nat(hosts))?;
-    hold(|| capture.has_only_ciphertext())?;
-    hold(|| after_a_power_cut(hosts))?;
-    hold(|| removed(hosts))?;
+    hosts.pods_have_mtu(MTU)?;
+    hosts.wg_agrees_with_nodes(&[])?;
+    without_a_key(hosts)?;
+    with_a_foreign_key(hosts)?;
+    without_agent_and_device(hosts)?;
+    behind_nat(hosts)?;
+    capture.has_only_ciphertext()?;
+    after_a_power_cut(hosts)?;
+    removed(hosts)?;
     capture.has_only_ciphertext()
 }
 
@@ -78,22 +78,22 @@ fn with_a_foreign_key(hosts: &Hosts) -> Result<()> {
     step("the oldest node publishes the key and the address of h3");
     let cluster = &hosts.cluster;
     cluster.corten("h1", &["host", "stop", "node-agent"])?;
-    let patch = json!({
-        "metadata": {"annotations": {"corten.dev/wireguard": hosts.announcement("h3")?.to_string()}},
-        "status": {"addresses": [{"type": "InternalIP", "address": hosts.host("h3")?.ip}]},
-    });
-    let as_h1 = [
-        "--as=system:node:h1",
-        "--as-group=system:nodes",
-        "patch",
-        "node",
-        "--subresource=status",
-        "-p",
-    ];
-    let patch = patch.to_string();
-    let refused = cluster.kubectl_fails(&[&as_h1[..], &[&patch, "h2"]].concat(), "")?;
-    has(&refused, &["orbidden"])?;
-    cluster.kubectl(&[&as_h1[..], &[&patch, "h1"]].concat())?;
+    // `kubectl patch` would read the subresource first, which a node may not do.
+    let claim_for = |name: &str| {
+        let mut node = cluster.get("node", name)?;
+        node["metadata"]["resourceVersion"] = "".into();
+        let key = hosts.announcement("h3")?.to_string();
+        node["metadata"]["annotations"]["corten.dev/wireguard"] = key.into();
+        node["status"]["addresses"] =
+            json!([{"type": "InternalIP", "address": hosts.host("h3")?.ip}]);
+        let line = format!(
+            "--as=system:node:h1 --as-group=system:nodes replace --raw /api/v1/nodes/{name}/status -f -"
+        );
+        cluster.kubectl_with(&Vec::from_iter(line.split(' ')), &node.to_string())
+    };
+    let refused = claim_for("h2").err().context("h1 has changed h2")?;
+    has(&refused.to_string(), &["is not allowed to modify node"])?;
+    claim_for("h1")?;
     wait("the claim is named", || {
         // Only problems with Ready nodes are reported, so the test keeps h1 Ready in place of its agent.
         let ready = r#"{"status": {"conditions": [{"type": "Ready", "status": "True"}]}}"#;

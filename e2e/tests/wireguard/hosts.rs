@@ -328,7 +328,6 @@ pub(super) fn wait<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Res
         attempt().map_err(|error| {
             // Each attempt starts programs in a guest, which takes CPU time from what is waited for.
             std::thread::sleep(Duration::from_secs(1));
-            step(&format!("TEMP {what}: {:.300}", format!("{error:#}")));
             format!("{error:#}")
         })
     })
@@ -353,25 +352,3 @@ pub(super) fn is_clean(cluster: &Cluster, host: &str) -> Result<()> {
     ensure!(left.is_empty(), "{host} still has {left:?}");
     Ok(())
 }
-
-// TEMP-BEGIN
-pub(super) fn hold(mut run: impl FnMut() -> Result<()>) -> Result<()> {
-    loop {
-        let Err(error) = run() else { return Ok(()) };
-        let Some(file) = std::env::var_os("WG_HOLD") else {
-            return Err(error);
-        };
-        step(&format!("HOLD {error:#}"));
-        while std::fs::metadata(&file).is_err() {
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        let order = std::fs::read_to_string(&file)?;
-        std::fs::remove_file(&file)?;
-        match order.trim() {
-            "retry" => {}
-            "skip" => return Ok(()),
-            _ => return Err(error),
-        }
-    }
-}
-// TEMP-END

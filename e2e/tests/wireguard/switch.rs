@@ -9,7 +9,7 @@ use corten_e2e::background::Background;
 use corten_e2e::cluster::step;
 use corten_e2e::wait::has;
 
-use super::hosts::{Hosts, MARKER, ON, WORKERS, hold, is_clean, wait};
+use super::hosts::{Hosts, MARKER, ON, WORKERS, is_clean, wait};
 
 pub(super) fn run(hosts: &Hosts) -> Result<()> {
     let cluster = &hosts.cluster;
@@ -25,18 +25,18 @@ pub(super) fn run(hosts: &Hosts) -> Result<()> {
         outside: Vec::new(),
     };
     streams.open("plain")?;
-    hold(|| streams.are_alive())?;
+    streams.are_alive()?;
     ensure!(
         plain.markers()? > 0,
         "the capture does not show plain traffic"
     );
     drop(plain);
 
-    hold(|| turn_on(hosts))?;
+    turn_on(hosts)?;
     let capture = hosts.capture()?;
-    hold(|| streams.are_alive())?;
+    streams.are_alive()?;
     streams.open("encrypted")?;
-    hold(|| streams.are_alive())?;
+    streams.are_alive()?;
     hosts.pods_have_mtu(1440)?;
     let url = format!("http://{}/?{MARKER}", hosts.host("h2")?.ip);
     wait("the ingress answers", || {
@@ -46,8 +46,8 @@ pub(super) fn run(hosts: &Hosts) -> Result<()> {
     let of_h2 = cluster.lab().plan().addresses(hosts.host("h2")?);
     let of_h2: Vec<IpAddr> = of_h2.iter().map(|address| address.addr()).collect();
     hosts.wg_agrees_with_nodes(&of_h2)?;
-    hold(|| disturb(hosts, &streams, &of_h2))?;
-    hold(|| capture.has_only_ciphertext())?;
+    disturb(hosts, &streams, &of_h2)?;
+    capture.has_only_ciphertext()?;
 
     step("encryption is turned off");
     cluster.corten("h1", &["host", "start", "node-agent"])?;
@@ -65,7 +65,7 @@ pub(super) fn run(hosts: &Hosts) -> Result<()> {
     for host in WORKERS {
         wait("nothing of WireGuard is left", || is_clean(cluster, host))?;
     }
-    hold(|| streams.are_alive())?;
+    streams.are_alive()?;
     hosts.pods_have_mtu(1450)?;
     ensure!(capture.markers()? > 0, "traffic is still encrypted");
     let restarts = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
@@ -113,7 +113,7 @@ fn disturb(hosts: &Hosts, streams: &Streams<'_>, host_addresses: &[IpAddr]) -> R
     step("each worker's key is replaced");
     for host in WORKERS {
         hosts.rotate_key(host)?;
-        hold(|| streams.are_alive())?;
+        streams.are_alive()?;
     }
     hosts.wg_agrees_with_nodes(host_addresses)?;
     cluster.shows(
@@ -124,7 +124,7 @@ fn disturb(hosts: &Hosts, streams: &Streams<'_>, host_addresses: &[IpAddr]) -> R
     step("traffic flows while the agent is stopped, and its key stays");
     let published = hosts.announcement("h3")?;
     cluster.corten("h3", &["host", "stop", "node-agent"])?;
-    hold(|| streams.are_alive())?;
+    streams.are_alive()?;
     cluster.corten("h3", &["host", "start", "node-agent"])?;
 
     step("the nftables table is deleted under the running agent");

@@ -10,9 +10,14 @@ host_name="" host_directory="" programs_directory="" addresses=() gateways=()
 # The initramfs has mounted /dev, /proc, /sys and /run. Its /run allows no programs.
 mount -t tmpfs none /run
 mount -t cgroup2 none /sys/fs/cgroup
+echo +cpu +cpuset +memory +pids > /sys/fs/cgroup/cgroup.subtree_control
 mkdir -p /dev/shm /run/sshd /run/lock
 mount -t tmpfs none /dev/shm
 ln -sfn /proc/self/fd /dev/fd
+# Opening one of these devices loads its module.
+mkdir -p /dev/net
+mknod /dev/net/tun c 10 200
+mknod /dev/loop-control c 10 237
 mount --make-rshared /
 hostname "$host_name"
 printf '127.0.0.1 localhost %s\n::1 localhost\n' "$host_name" > /etc/hosts
@@ -40,7 +45,13 @@ sysctl -qw net.ipv6.conf.u0.accept_dad=0 net.ipv4.ip_forward=1
 for address in "${addresses[@]}"; do ip address add "$address" dev u0; done
 for gateway in "${gateways[@]}"; do ip route add default via "$gateway"; done
 
-/usr/sbin/sshd -o UsePAM=no -o MaxSessions=100
+in_domain=()
+if grep -q security=selinux /proc/cmdline; then
+    load_policy -i
+    restorecon -RF /dev /run /etc/hosts /etc/resolv.conf /etc/machine-id /var/lib
+    in_domain=(runcon system_u:system_r:sshd_t:s0-s0:c0.c1023)
+fi
+"${in_domain[@]}" /usr/sbin/sshd -o UsePAM=no -o MaxSessions=100
 # While it waits, the shell also reaps the processes that have lost their parent.
 while :; do
     sleep 1d &

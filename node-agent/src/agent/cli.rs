@@ -238,8 +238,15 @@ mod tests {
             .filter(|it| it.get_id() != "config")
         {
             let name = format!("--{}", flag.get_long().expect("a long flag"));
-            let values = ["1", "192.0.2.1", "192.0.2.1:1", "192.0.2.0/24", "json"]
-                .map(|it| format!("{name}={it}"));
+            let values = [
+                "1",
+                "192.0.2.1",
+                "192.0.2.1:1",
+                "192.0.2.0/24",
+                "json",
+                "external",
+            ]
+            .map(|it| format!("{name}={it}"));
             let mut parsed = values
                 .iter()
                 .chain([&name])

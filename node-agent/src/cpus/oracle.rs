@@ -90,9 +90,12 @@ fn random_topology(random: &mut StdRng) -> Topology {
     let threads = random.random_range(1..=2);
     let are_threads_adjacent = random.random_bool(0.5);
     let cores = groups * cores_per_group;
-    let number = |core: u32, thread: u32| match are_threads_adjacent {
-        true => core * threads + thread,
-        false => thread * cores + core,
+    let number = |core: u32, thread: u32| {
+        if are_threads_adjacent {
+            core * threads + thread
+        } else {
+            thread * cores + core
+        }
     };
     let mut places = BTreeMap::new();
     for core in 0..cores {
@@ -129,9 +132,10 @@ fn machine_info(topology: &Topology) -> Value {
 fn random_pod(random: &mut StdRng, uid: &str, cpus: usize) -> Pod {
     let container = |random: &mut StdRng, name: String| {
         let whole = random.random_range(1..=cpus.div_ceil(3));
-        let cpu = match random.random_bool(0.2) {
-            true => format!("{whole}500m"),
-            false => whole.to_string(),
+        let cpu = if random.random_bool(0.2) {
+            format!("{whole}500m")
+        } else {
+            whole.to_string()
         };
         let memory_limit = if random.random_bool(0.05) { "2" } else { "1" };
         let requests = json!({"cpu": cpu, "memory": "1"});

@@ -70,10 +70,8 @@ pub(super) fn create(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
 fn create_with_pipes(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
     let (out_read, out_write) = io::pipe()?;
     let (err_read, err_write) = io::pipe()?;
-    let mut command = runtime_command(spec);
-    command
-        .args(["create", "--bundle", ".", "--pid-file", "pid"])
-        .arg(&spec.id);
+    let mut command = create_command(spec)?;
+    command.arg(&spec.id);
     let (in_read, in_write) = spec.stdin.then(io::pipe).transpose()?.unzip();
     let stdin = in_write.map(|write| File::from(OwnedFd::from(write)));
     let mut for_start = Some(ContainerEnds {
@@ -111,17 +109,9 @@ fn create_with_terminal(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
     // of the runtime keeps it open.
     let discarded = File::create("runtime.out")?;
     std::fs::remove_file("runtime.out")?;
-    let mut command = runtime_command(spec);
+    let mut command = create_command(spec)?;
     command
-        .args([
-            "create",
-            "--bundle",
-            ".",
-            "--pid-file",
-            "pid",
-            "--console-socket",
-            "console",
-        ])
+        .args(["--console-socket", "console"])
         .arg(&spec.id)
         .stdout(discarded.try_clone()?)
         .stderr(discarded);
@@ -264,6 +254,15 @@ fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
         .or_else(from_stderr)
         .unwrap_or_else(|| "no message".to_owned());
     io::Error::other(format!("OCI runtime {verb} failed: {cause}"))
+}
+
+/// The beginning of a call of the runtime's `create`. The bundle's path is absolute, because gVisor looks for the root
+/// file system from other processes too.
+fn create_command(spec: &SuperviseSpec) -> io::Result<Command> {
+    let mut command = runtime_command(spec);
+    command.args(["create", "--pid-file", "pid", "--bundle"]);
+    command.arg(std::env::current_dir()?);
+    Ok(command)
 }
 
 /// Builds a command for the OCI runtime that runs in the supervisor's working directory and logs its errors to a file.

@@ -37,7 +37,8 @@ fn a_dead_sandbox_is_replaced_after_its_last_exit_and_with_a_back_off() {
 #[test]
 fn a_pod_that_never_restarts_fails_with_its_sandbox() {
     let mut fixture = running("Never");
-    assert_eq!(kill_sandbox(&mut fixture, 0), [Action::RemoveSandbox]);
+    let teardown = [Action::RemoveSandbox, Action::TeardownVolumes];
+    assert_eq!(kill_sandbox(&mut fixture, 0), teardown);
     fixture.send(Event::SandboxGone { error: None });
     assert_eq!(fixture.phase(), "Failed");
 }

@@ -61,12 +61,6 @@ impl Mesh {
     /// Makes the nodes, whose pods have both IP families. The hosts have both too, and `is_ipv6` says which comes first.
     pub(super) fn new(is_ipv6: bool) -> Self {
         let router = Namespace::new();
-        let addresses = |link: &str, v4: &str, v6: &str| {
-            format!("ip address add {v4}/24 dev {link}; ip address add {v6}/64 dev {link} nodad\n")
-        };
-        let gateways = |v4: &str, v6: &str| {
-            format!("ip route add default via {v4}; ip route add default via {v6}\n")
-        };
         let forward = "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.conf.all.rp_filter=1\n";
         router.sh(&format!(
             "ip link add lan up type bridge\n{}{forward}",
@@ -401,4 +395,14 @@ impl Drop for Traffic {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
     }
+}
+
+/// The commands that give `link` an address of each IP family.
+fn addresses(link: &str, v4: &str, v6: &str) -> String {
+    format!("ip address add {v4}/24 dev {link}; ip address add {v6}/64 dev {link} nodad\n")
+}
+
+/// The commands that set the default route of each IP family.
+fn gateways(v4: &str, v6: &str) -> String {
+    format!("ip route add default via {v4}; ip route add default via {v6}\n")
 }
