@@ -45,9 +45,10 @@ install_for() {
         *" cri::crictl_"*) $tools crictl kubelet ;;
         *" storage::snapshots::upstreams_"*) $tools snapshot-{controller,manifests} ;;
         *" pod_lifecycle::"*) $tools kubelet-1.37 pod-printer ;;
-        *" gvisor::"*_a_kubelet) $tools runsc containerd-shim-runsc-v1 kubelet ;;
+        *" gvisor::"*_a_kubelet) xtask/setup/guest.sh; $tools runsc containerd-shim-runsc-v1 kubelet ;;
         *" gvisor::"*) $tools runsc ;;
-        *" cpus::numa::"*) xtask/setup/guest.sh; $tools kubelet ;;
+        *" selinux::"*) xtask/setup/guest.sh ;;
+        *" cpus::"*_numa_*) xtask/setup/guest.sh; $tools kubelet ;;
         *" cpus::oracle::"*) $tools cpu-oracle ;;
         *generic_device_plugin*) $tools generic-device-plugin{,-manifest} ;;
         *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;

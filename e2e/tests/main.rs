@@ -44,6 +44,7 @@ mod rootless;
 mod runbooks;
 mod scale;
 mod segments;
+mod selinux;
 mod services;
 mod static_pods;
 mod storage;

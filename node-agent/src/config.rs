@@ -164,6 +164,9 @@ pub struct Config {
     pub pod_pids_limit: u32,
     /// Whether pods that name no seccomp profile get the profile `RuntimeDefault`.
     pub seccomp_default: bool,
+    /// Whether pods and their volumes get SELinux labels, on a host that has SELinux enabled. Default: false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub selinux: bool,
     /// The unsafe sysctls that pods may set. A trailing `*` is a wildcard. If empty, pods may set only the safe ones.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// The size in bytes at which a container's log file is rotated.
@@ -351,6 +354,7 @@ impl Default for Config {
             max_pods: 110,
             pod_pids_limit: 0,
             seccomp_default: false,
+            selinux: false,
             allowed_unsafe_sysctls: Vec::new(),
             log_max_bytes: 10 << 20,
             log_max_files: 5,

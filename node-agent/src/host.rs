@@ -5,6 +5,7 @@ pub mod apparmor;
 pub mod capabilities;
 pub mod mounts;
 pub mod pressure;
+pub mod selinux;
 
 use std::net::IpAddr;
 use std::path::Path;

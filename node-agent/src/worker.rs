@@ -19,6 +19,7 @@ mod policy_gate;
 mod publish;
 mod resize;
 mod sandbox;
+mod selinux;
 mod shares;
 mod start;
 mod subpath;

@@ -4,7 +4,8 @@
 "$CORTEN_ROOT/xtask/setup/packages.sh" vm-amd64
 packages=(linux-image-cloud-amd64 initramfs-tools zstd kmod busybox-static openssh-server
     conntrack curl e2fsprogs iproute2 libseccomp2 libstdc++6 nftables procps
-    iperf3 iputils-ping nfs-common nfs-kernel-server socat tcpdump wireguard-tools)
+    iperf3 iputils-ping nfs-common nfs-kernel-server socat tcpdump wireguard-tools
+    containerd containernetworking-plugins iptables selinux-policy-default policycoreutils)
 
 build_guest() {
     rm -rf --one-file-system "$CORTEN_CACHE/guest"
@@ -17,7 +18,8 @@ build_guest() {
     printf '%s\n' virtio_pci virtio_blk virtio_net ext4 | write usr/share/initramfs-tools/modules.d/virtio
     # The second disk is made anew for each lab, and has the script that starts the guest.
     printf '%s\n' '#!/bin/sh' 'mount -o ro /dev/vdb /mnt && exec /mnt/init.sh' | write usr/sbin/guest-init 755
-    mmdebstrap --quiet --variant=minbase --architectures=amd64 --include="${packages[*]}" --setup-hook='sync-in files /' trixie root
+    mmdebstrap --quiet --variant=minbase --architectures=amd64 --include="${packages[*]}" --setup-hook='sync-in files /' \
+        --chrooted-customize-hook='setfiles -m -F -e /proc -e /sys -e /dev /etc/selinux/default/contexts/files/file_contexts /' trixie root
     cp root/boot/vmlinuz-* kernel
     cp root/boot/initrd.img-* initrd
     mkfs.ext4 -q -d root disk 12G

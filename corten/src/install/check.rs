@@ -13,6 +13,7 @@ use std::path::Path;
 use anyhow::Result;
 use corten_base::command::{in_path, run};
 use corten_node_agent::cgroup::Cgroups;
+use corten_node_agent::host::selinux;
 use corten_node_agent::network::{cni, firewall};
 use corten_node_agent::volumes::nfs;
 use corten_why::host::ProblemKind;
@@ -156,8 +157,8 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
             "containers get no AppArmor profile: apt-get install apparmor",
         ),
         (
-            std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|it| it == b"1"),
-            "SELinux is enforcing, and Corten labels neither containers nor volumes",
+            has_agent && selinux::is_enforcing() == Some(true) && !agent_settings(layout).selinux,
+            "SELinux is enforcing, and confines no pod unless the node agent has the setting `selinux = true`",
         ),
     ];
     found.extend(
@@ -194,10 +195,7 @@ fn wireguard_port(layout: &Layout, networks: &Networks) -> Option<String> {
 
 /// Checks the default OCI runtime, and those that the operator has named.
 async fn runtimes(layout: &Layout) -> Vec<Finding> {
-    // Errors in the node agent's overrides file are ignored here, because they are reported when the role's settings
-    // are generated.
-    let text = std::fs::read_to_string(layout.role_overrides(Role::NodeAgent)).unwrap_or_default();
-    let config: corten_node_agent::Config = toml::from_str(&text).unwrap_or_default();
+    let config = agent_settings(layout);
     let Some(default) = config.resolved_runtimes().remove("") else {
         let text =
             "this build has no runc, and PATH has neither crun nor runc: install the package";
@@ -212,6 +210,13 @@ async fn runtimes(layout: &Layout) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// The node agent's settings from this host's own file. Errors in the file are ignored here, because they are reported
+/// when the role's settings are generated.
+fn agent_settings(layout: &Layout) -> corten_node_agent::Config {
+    let text = std::fs::read_to_string(layout.role_overrides(Role::NodeAgent)).unwrap_or_default();
+    toml::from_str(&text).unwrap_or_default()
 }
 
 /// Checks for the NFS client if a pod of this host has an NFS volume. Other hosts do not need the client.

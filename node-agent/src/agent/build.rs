@@ -35,6 +35,7 @@ use crate::config::Config;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::runtime::gvisor::is_runsc;
 use crate::container::sandbox::DnsSettings;
+use crate::container::spec::selinux::ContainerContexts;
 use crate::devices::Devices;
 use crate::host;
 use crate::host::pressure::{Limits, Pressures};
@@ -398,12 +399,30 @@ fn context(
         volumes: services.volumes.clone(),
         devices: services.devices.clone(),
         cpus: cpus.manager,
+        selinux: selinux_contexts(config)?,
         network: services.network.clone(),
         waits_for_policies: config.wait_for_policies,
         objects: api.clone(),
         api,
     };
     Ok((Arc::new(context), capacity))
+}
+
+/// The labels for containers in the host's SELinux policy, if pods are to be labeled. As with containerd, the setting has
+/// no effect on a host whose SELinux is disabled, so that it can hold for a whole cluster.
+fn selinux_contexts(config: &Config) -> Result<Option<ContainerContexts>, BuildError> {
+    if !config.selinux || host::selinux::is_enforcing().is_none() {
+        return Ok(None);
+    }
+    let file = host::selinux::container_contexts_file();
+    let text = std::fs::read_to_string(&file).unwrap_or_default();
+    let contexts = ContainerContexts::parse(&text).ok_or_else(|| {
+        let file = file.display();
+        setting("selinux")(&format!(
+            "{file} names no labels for containers; install container-selinux"
+        ))
+    })?;
+    Ok(Some(contexts))
 }
 
 /// The TLS settings of the agent's HTTPS server on port 10250: the configured files, or a generated certificate.

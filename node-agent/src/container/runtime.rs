@@ -198,17 +198,16 @@ impl OciRuntime {
             .ok_or_else(|| RuntimeError::UnknownHandler(request.handler.clone()))?;
         let staged = staging::take_staged(&mut request.config);
         let users = staging::take_root(&mut request.config);
+        let linux = request.config.linux().as_ref();
         Ok(SuperviseSpec {
             id: request.container.id.clone(),
             runtime: runtime.clone(),
             runtime_root: self.settings.root.clone(),
             runtime_timeout: self.settings.request_timeout,
             layers: request.layers.clone(),
-            root_nodev: Option::zip(
-                request.config.process().as_ref(),
-                request.config.linux().as_ref(),
-            )
-            .is_some_and(|(process, linux)| images_are_nodev(process, linux)),
+            root_nodev: Option::zip(request.config.process().as_ref(), linux)
+                .is_some_and(|(process, linux)| images_are_nodev(process, linux)),
+            mount_label: linux.and_then(|linux| linux.mount_label().clone()),
             tty: request.tty,
             stdin: request.stdin,
             stdin_once: request.stdin_once,

@@ -14,6 +14,7 @@ pub mod generate;
 pub mod gvisor;
 pub mod mounts;
 pub mod seccomp;
+pub mod selinux;
 
 use std::collections::BTreeSet;
 

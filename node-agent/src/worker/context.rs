@@ -14,6 +14,7 @@ use crate::cgroup::Cgroups;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::sandbox::DnsSettings;
 use crate::container::spec::env::PodFacts;
+use crate::container::spec::selinux::ContainerContexts;
 use crate::cpus::CpuManager;
 use crate::devices::{Devices, Resources};
 use crate::fence::Fence;
@@ -51,6 +52,8 @@ pub struct NodeContext {
     pub devices: Option<Arc<Devices>>,
     /// The CPU manager. `None` with the policy `none`.
     pub cpus: Option<Arc<CpuManager>>,
+    /// The labels for containers in the host's SELinux policy. `None` if the node labels no pods.
+    pub selinux: Option<ContainerContexts>,
     pub network: Arc<dyn PodNetwork>,
     /// Whether the node's proxy enforces NetworkPolicies.
     pub waits_for_policies: bool,

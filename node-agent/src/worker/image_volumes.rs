@@ -98,14 +98,21 @@ async fn pull_and_mount(
     let pulled = pulled.ok_or_else(|| SetupError::Invalid("the pod is stopping".to_owned()))??;
     let pod_dir = shared.pod_dir();
     let name = name.to_owned();
-    blocking(move || mount_layers(&pod_dir, &name, &pulled.record))
+    let label = super::selinux::file_label_of_pod(shared, pod);
+    let label = label.map_err(|error| SetupError::Invalid(error.to_string()))?;
+    blocking(move || mount_layers(&pod_dir, &name, &pulled.record, label.as_deref()))
         .await?
         .map_err(SetupError::host("cannot mount the image"))
 }
 
 /// Mounts the layers of `image` as the read-only overlay for the pod's volume `name`, and records the image as in use.
 /// Blocks on file I/O.
-fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<()> {
+fn mount_layers(
+    pod_dir: &Path,
+    name: &str,
+    image: &ImageRecord,
+    label: Option<&str>,
+) -> io::Result<()> {
     let target = std::path::absolute(crate::paths::volume_dir(pod_dir, "image", name))?;
     let empty = [".empty", ".empty-2"].map(|it| directory(pod_dir, it));
     [&target, &empty[0], &empty[1], &pod_dir.join(RECORDS)]
@@ -123,9 +130,10 @@ fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<(
     // The layers are named by the numbers of their descriptors, because mount options must fit one page.
     let names: Vec<String> = layers.iter().map(|it| it.as_raw_fd().to_string()).collect();
     let options = format!(
-        "lowerdir={}{}",
+        "lowerdir={}{}{}",
         names.join(":"),
-        crate::supervisor::user_namespace::overlay_options()
+        crate::supervisor::user_namespace::overlay_options(),
+        mount_options::context(label)
     );
     // The mount runs on a new thread with its own working directory, `/proc/self/fd`, where the descriptor numbers
     // resolve. So the agent's working directory does not change.
@@ -157,7 +165,7 @@ mod tests {
                 image.layers.push(layer);
             }
             let pod_dir = dir.path().join("pod");
-            mount_layers(&pod_dir, "v", &image).expect("tests run as root");
+            mount_layers(&pod_dir, "v", &image, None).expect("tests run as root");
             let shown = fs::read_dir(directory(&pod_dir, "v")).map(Iterator::count);
             crate::host::mounts::unmount_tree(&pod_dir).unwrap();
             assert_eq!(shown.unwrap(), count);

@@ -14,7 +14,7 @@ use oci_spec::runtime::{LinuxSeccomp, Spec};
 
 use super::env_files::EnvFiles;
 use super::start::{Request, cgroup_path, previous_run};
-use super::{Shared, file_systems, mount_points, subpath};
+use super::{Shared, file_systems, mount_points, selinux, subpath};
 use crate::container::rootfs::RootFs;
 use crate::container::runtime::Container;
 use crate::container::sandbox::{Sandbox, hostname, is_pinned, users};
@@ -121,7 +121,7 @@ fn configure(
         .transpose()
         .map_err(|error| SpecError::Create(format!("finding user ids for the pod: {error}")))?;
     require_apparmor_profile(request)?;
-    generate::oci_config(&ContainerInputs {
+    let mut config = generate::oci_config(&ContainerInputs {
         pod: &request.pod,
         container: &request.spec,
         image,
@@ -138,7 +138,10 @@ fn configure(
         host: &context.host,
         devices: &devices,
         localhost_seccomp: localhost_seccomp(shared, request)?,
-    })
+    })?;
+    let Request { pod, spec, .. } = request;
+    selinux::apply(shared, pod, spec, container, &volumes, &mut config)?;
+    Ok(config)
 }
 
 fn pid_namespace(
@@ -438,6 +441,7 @@ fn bind_mounts(
             propagation,
             is_from_image: source.is_some_and(|it| it.image.is_some()),
             is_empty_dir: source.is_some_and(|it| it.empty_dir.is_some()),
+            takes_label: selinux::takes_label(&shared.pod_dir(), volume),
         });
     }
     Ok(mounts)
@@ -489,6 +493,7 @@ fn add_anonymous_volumes(
             propagation: Propagation::None,
             is_from_image: true,
             is_empty_dir: false,
+            takes_label: true,
         });
     }
     Ok(())

@@ -167,6 +167,7 @@ mod tests {
             propagation: Propagation::None,
             is_from_image: false,
             is_empty_dir: false,
+            takes_label: false,
         });
         let wanted = wanted.map(|(name, path)| json!({"name": name, "mountPath": path}));
         let container = from_value(json!({"name": "c", "volumeMounts": wanted})).unwrap();

@@ -23,6 +23,11 @@ pub fn check(options: &str) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, cause))
 }
 
+/// The text to append to mount options so that all files appear to have the SELinux `label`. Empty without a label.
+pub fn context(label: Option<&str>) -> String {
+    label.map_or_else(String::new, |label| format!(",context=\"{label}\""))
+}
+
 /// Mounts a file system of the type `kind`. With short arguments it allocates nothing, so it is safe between fork and
 /// exec.
 pub fn mount(

@@ -113,7 +113,7 @@ pub(super) fn make_standard_points(dir: &Path, users: Option<&Users>) -> io::Res
 
 /// Mounts the container's root file system at `<dir>/rootfs`, as an overlay of `layers` with `<dir>/upper` on top. For
 /// a container with a user namespace, the mount point is `Users::root` instead, and the layers are ID-mapped into that
-/// namespace.
+/// namespace. With an SELinux `label`, all files appear to have that.
 ///
 /// The layers are named through short links in `<dir>/l`, because mount options must fit one page.
 pub fn mount_overlay(
@@ -121,6 +121,7 @@ pub fn mount_overlay(
     layers: &[PathBuf],
     users: Option<&Users>,
     nodev: bool,
+    label: Option<&str>,
 ) -> io::Result<()> {
     let links = dir.join("l");
     for name in ["upper", "work", "rootfs", "l"] {
@@ -159,9 +160,10 @@ pub fn mount_overlay(
     }
     std::env::set_current_dir(&links)?;
     let options = format!(
-        "lowerdir={},upperdir=../upper,workdir=../work{}",
+        "lowerdir={},upperdir=../upper,workdir=../work{}{}",
         lower.join(":"),
-        user_namespace::overlay_options()
+        user_namespace::overlay_options(),
+        mount_options::context(label)
     );
     let mut flags = MsFlags::empty();
     flags.set(MsFlags::MS_NODEV, nodev);

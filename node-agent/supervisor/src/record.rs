@@ -66,6 +66,9 @@ pub struct SuperviseSpec {
     /// The gVisor sandbox that the container joins. `None` if the container's first process is a process of the host.
     #[serde(default)]
     pub sandbox: Option<SandboxSpec>,
+    /// The SELinux label of all files in the container's root file system.
+    #[serde(default)]
+    pub mount_label: Option<String>,
 }
 
 /// The gVisor sandbox of a pod, which is the process of the pod's pause container.

@@ -140,8 +140,9 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     }
     staged::prepare(&spec.staged, spec.users.as_ref())?;
     let users = spec.users.as_ref();
+    let label = spec.mount_label.as_deref();
     mounts::make_standard_points(&dir.0, users)
-        .and_then(|()| mounts::mount_overlay(&dir.0, &spec.layers, users, spec.root_nodev))
+        .and_then(|()| mounts::mount_overlay(&dir.0, &spec.layers, users, spec.root_nodev, label))
         .map_err(|error| io::Error::other(format!("mounting the root file system: {error}")))?;
     shared.attach_all(&dir.0)?;
     let log = CriLog::open(&spec.log_path, spec.log_max_bytes, spec.log_max_files)?;

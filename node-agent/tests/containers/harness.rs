@@ -141,6 +141,7 @@ impl Node {
             volumes: Arc::new(PlainVolumes),
             devices: None,
             cpus: None,
+            selinux: None,
             network: Arc::new(LoopbackNetwork),
             objects: Arc::new(NoObjects),
             api: api.clone(),

@@ -26,6 +26,8 @@ pub struct BindMount {
     /// Whether the files come from an image: an image volume, or the copy for an image's `VOLUME`.
     pub is_from_image: bool,
     pub is_empty_dir: bool,
+    /// Whether the files get the SELinux label of the container.
+    pub takes_label: bool,
 }
 
 /// Mount propagation between host and container.
@@ -196,6 +198,7 @@ mod tests {
             propagation: Propagation::None,
             is_from_image: false,
             is_empty_dir: false,
+            takes_label: false,
         };
         let options = MountOptions {
             privileged: false,

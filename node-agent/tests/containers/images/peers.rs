@@ -170,7 +170,7 @@ impl Peers {
                 theirs.to_str().expect("text"),
             ])
             .expect("mounted");
-            mount_overlay(dir.path(), &record.layers, None, true).expect("mounted");
+            mount_overlay(dir.path(), &record.layers, None, true, None).expect("mounted");
             RootFs(&record.layers)
                 .copy("/".as_ref(), &dir.path().join("copy"))
                 .expect("copied");
