@@ -97,7 +97,9 @@ fn values(cluster: &Cluster, mode: Mode) -> Value {
         "l7Proxy": false,
         "envoy": off,
         "sysctlfix": off,
-        "cgroup": {"autoMount": off},
+        // The default path is below `/run`, to which `/var/run` is no link in our image. Cilium would not find the host's
+        // mount there, and would attach its programs to the root cgroup of the whole machine.
+        "cgroup": {"autoMount": off, "hostRoot": "/var/run/cilium/cgroupv2"},
     });
     if mode == Mode::WithoutProxy {
         values["kubeProxyReplacement"] = true.into();

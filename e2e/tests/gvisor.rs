@@ -9,10 +9,11 @@ use corten_e2e::cluster::{Cluster, step, tool};
 use corten_e2e::guest::Guest;
 use corten_e2e::image::web;
 use corten_e2e::machine::output;
-use corten_e2e::wait::{eventually, has};
+use corten_e2e::wait::{eventually, has, until};
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a pod may take to start. In an emulated guest, each call of `runsc` takes ten seconds or more.
+const TIMEOUT: Duration = Duration::from_secs(400);
 const IMAGE: &str = "registry.test/web:1";
 const CLASS: &str =
     "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: runsc}";
@@ -36,7 +37,7 @@ fn pods_in_gvisor_behave_as_under_a_kubelet() -> Result<()> {
         a_container_restarts_in_its_sandbox(&cluster, node)?;
         a_dead_sandbox_is_replaced(&cluster, node)?;
         exit_codes_and_messages_are_reported(&cluster, node)?;
-        cluster.kubectl(&["delete", "pod", node, "--timeout=60s"])?;
+        cluster.kubectl(&["delete", "pod", node, "--timeout=300s"])?;
     }
     Ok(())
 }
@@ -107,10 +108,10 @@ fn containers_share_one_sandbox(cluster: &Cluster, node: &str) -> Result<()> {
     let init = json!({"name": "init", "image": IMAGE, "volumeMounts": mounts,
         "command": ["sh", "-c", "echo prepared > /scratch/file"]});
     let server = json!({"name": "web", "image": IMAGE, "volumeMounts": mounts,
-        "readinessProbe": {"httpGet": {"port": 8080}, "periodSeconds": 1}});
-    let script = "trap 'exit 3' TERM; while :; do sleep 1 & wait $!; done";
+        "readinessProbe": {"httpGet": {"port": 8080}, "timeoutSeconds": 10}});
+    let script = "trap exit TERM; until [ -e /stop ]; do sleep 2 & wait; done; exit 3";
     let side = json!({"name": "side", "image": IMAGE, "command": ["sh", "-c", script],
-        "readinessProbe": {"exec": {"command": ["true"]}, "timeoutSeconds": 10}});
+        "startupProbe": {"exec": {"command": ["true"]}, "timeoutSeconds": 60}});
     let spec = json!({"initContainers": [init], "containers": [server, side],
         "volumes": [{"name": "scratch", "emptyDir": {}}]});
     cluster.apply(&pod(node, node, spec))?;
@@ -161,7 +162,7 @@ fn a_container_restarts_in_its_sandbox(cluster: &Cluster, node: &str) -> Result<
     step(&format!("{node}: one container exits"));
     let before = sandboxes(cluster, node)?;
     // The command may be killed together with its container.
-    let _ = shell(cluster, node, "side", "kill 1");
+    let _ = shell(cluster, node, "side", "echo > /stop");
     let status = restarted(cluster, node, "side", 1)?;
     let exit_code = &status["lastState"]["terminated"]["exitCode"];
     ensure!(exit_code == 3, "{status}");
@@ -192,6 +193,14 @@ fn exit_codes_and_messages_are_reported(cluster: &Cluster, node: &str) -> Result
     let spec = json!({"restartPolicy": "Never", "containers": [container]});
     let name = format!("failing-{node}");
     cluster.apply(&pod(&name, node, spec))?;
+    let timeout = format!("--timeout={}s", TIMEOUT.as_secs());
+    cluster.kubectl(&[
+        "wait",
+        "pod",
+        &name,
+        "--for=jsonpath={.status.phase}=Failed",
+        &timeout,
+    ])?;
     let query = "-o=jsonpath={.status.phase} {..terminated.exitCode} {..terminated.message}";
     cluster.shows(&["get", "pod", &name, query], &["Failed 5 last words"])
 }
@@ -209,7 +218,7 @@ fn shell(cluster: &Cluster, pod: &str, container: &str, line: &str) -> Result<St
 
 /// Waits until a container runs after `count` restarts, and returns its status.
 fn restarted(cluster: &Cluster, pod: &str, container: &str, count: u32) -> Result<Value> {
-    eventually(&format!("{container} has {count} restarts"), || {
+    let read = || {
         let pod = cluster.get("pod", pod)?;
         let statuses = pod["status"]["containerStatuses"].as_array();
         let mut statuses = statuses.into_iter().flatten();
@@ -218,7 +227,9 @@ fn restarted(cluster: &Cluster, pod: &str, container: &str, count: u32) -> Resul
         let is_running = status["state"]["running"].is_object();
         ensure!(is_running && status["restartCount"] == count, "{status}");
         Ok(status.clone())
-    })
+    };
+    let what = format!("{container} has {count} restarts");
+    until(&what, TIMEOUT, || read().map_err(|error| error.to_string()))
 }
 
 /// The PIDs of the sandboxes in the cgroup of the pod that has the name of its `node`.

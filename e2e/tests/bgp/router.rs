@@ -82,6 +82,7 @@ fn configuration(cluster: &Cluster) -> String {
         protocol kernel {{ ipv6 {{ export all; }}; merge paths on; }}
         template bgp node {{
             local as {ROUTER_ASN}; passive; password \"{PASSWORD}\"; hold time {hold_time}; error wait time 1, 2;
+            graceful restart off;
         }}\n"
     );
     for node in NODES {

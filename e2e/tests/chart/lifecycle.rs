@@ -55,7 +55,7 @@ fn with_claims_and_a_load_balancer_the_cluster_survives_a_reinstallation() {
 fn logs_exec_webhooks_and_aggregated_apis_reach_a_node_that_takes_no_connections() {
     Release::test("chartnat", "helm-4", |release| {
         release.cluster.on("h2", &["nft", crate::nat::FIREWALL])?;
-        release.install("--set store.replicas=1")?;
+        release.install("")?;
         release.join_and_deploy()?;
         let manifest = crate::admission::extensions(&release.cluster)?;
         std::fs::write(release.cluster.dir().join("tea.json"), manifest)?;

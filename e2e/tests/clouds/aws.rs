@@ -15,6 +15,11 @@ const ACCOUNT: &str = concat!(
     "/tools/cloud-provider-aws/account.py"
 );
 
+const SERVICE: &str = "apiVersion: v1
+kind: Service
+metadata: {name: web, annotations: {service.beta.kubernetes.io/aws-load-balancer-type: nlb}}
+spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}]}";
+
 #[test]
 #[ignore = "make e2e SUITE=clouds"]
 fn the_controller_of_aws_initializes_balances_and_deletes_nodes() -> Result<()> {
@@ -66,23 +71,15 @@ fn the_controller_of_aws_initializes_balances_and_deletes_nodes() -> Result<()> 
     let stats = format!("/api/v1/nodes/{}/proxy/stats/summary", names[0]);
     cluster.shows(&["get", "--raw", &stats], &["nodeName"])?;
 
-    step("a Service gets a load balancer, whose health check the nodes pass");
-    cluster.kubectl(&["create", "service", "loadbalancer", "web", "--tcp=80"])?;
+    step("a Service gets a network load balancer, whose health check the nodes pass");
+    cluster.apply(SERVICE)?;
     cluster.shows(&["get", "service", "web"], &["elb.amazonaws.com"])?;
-    let balancers: Value = serde_json::from_str(&account(&cluster, &["balancers"])?)?;
-    has(
-        &balancers[0]["Instances"].to_string(),
-        &[of(1, "id")?, of(2, "id")?],
-    )?;
-    let check = balancers[0]["HealthCheck"]["Target"]
-        .as_str()
-        .unwrap_or_default();
-    probe(
-        &cluster,
-        "h2",
-        check.strip_prefix("HTTP:").context(check.to_owned())?,
-        200,
-    )?;
+    let group: Value = serde_json::from_str(&account(&cluster, &["targets"])?)?;
+    let targets = group["TargetHealthDescriptions"].to_string();
+    has(&targets, &[of(1, "id")?, of(2, "id")?])?;
+    let check = ["HealthCheckPort", "HealthCheckPath"].map(|field| group[field].as_str());
+    let check: Option<String> = check.into_iter().collect();
+    probe(&cluster, "h2", &check.context(group.to_string())?, 200)?;
 
     step("the Node of a terminated instance is deleted");
     cluster.lab().kill_host("h3", None)?;

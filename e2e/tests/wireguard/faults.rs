@@ -231,6 +231,10 @@ fn removed(hosts: &Hosts) -> Result<()> {
 
     step("h2 is reset");
     hosts.bash("h2", "kill $(< /run/flood.pid)")?;
-    cluster.corten("h2", &["reset"])?;
+    has(
+        &cluster.corten("h2", &["reset"])?,
+        &["kubectl delete node h2"],
+    )?;
+    cluster.kubectl(&["delete", "node", "h2"])?;
     is_clean(cluster, "h2")
 }

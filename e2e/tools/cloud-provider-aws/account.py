@@ -2,7 +2,7 @@
 
 usage: account.py create ADDRESS...    prints the cloud config and the instances as JSON
        account.py terminate INSTANCE
-       account.py balancers            prints the classic load balancers as JSON
+       account.py targets              prints the first target group of a load balancer, with its targets, as JSON
 """
 
 import json
@@ -50,7 +50,10 @@ match sys.argv[1:]:
         print(json.dumps(create(addresses)))
     case ["terminate", instance]:
         ec2.terminate_instances(InstanceIds=[instance])
-    case ["balancers"]:
-        print(json.dumps(boto3.client("elb").describe_load_balancers()["LoadBalancerDescriptions"], default=str))
+    case ["targets"]:
+        balancing = boto3.client("elbv2")
+        group = balancing.describe_target_groups()["TargetGroups"][0]
+        targets = balancing.describe_target_health(TargetGroupArn=group["TargetGroupArn"])
+        print(json.dumps(group | targets, default=str))
     case _:
         sys.exit(__doc__)

@@ -10,7 +10,7 @@ host_name="" host_directory="" programs_directory="" addresses=() gateways=()
 # The initramfs has mounted /dev, /proc, /sys and /run. Its /run allows no programs.
 mount -t tmpfs none /run
 mount -t cgroup2 none /sys/fs/cgroup
-echo +cpu +cpuset +memory +pids > /sys/fs/cgroup/cgroup.subtree_control
+echo +cpu +cpuset +hugetlb +memory +pids > /sys/fs/cgroup/cgroup.subtree_control
 mkdir -p /dev/shm /run/sshd /run/lock
 mount -t tmpfs none /dev/shm
 ln -sfn /proc/self/fd /dev/fd
