@@ -64,6 +64,8 @@ fn a_closed_port_takes_the_change_back_and_an_open_one_ends_encrypted() -> Resul
         Guest::create(&cluster, "h1")?,
         Guest::create(&cluster, "h2")?,
     ];
+    // One emulated CPU is too slow for a debug build of the control plane.
+    guests[0].cpus = 2;
     guests.iter_mut().try_for_each(Guest::power_on)?;
     guests.iter_mut().try_for_each(Guest::wait_until_up)?;
     cluster.init("h1", &["--network-encryption", "wireguard"])?;

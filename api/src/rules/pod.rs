@@ -2,9 +2,11 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::rules::clock::is_in_future;
-use crate::rules::{ConditionStatus, PodPhase};
+use crate::rules::keys::MIRROR_POD;
+use crate::rules::{ConditionStatus, MetaExt, PodPhase};
 
 /// `status.reason` of a pod that its node has evicted.
 pub const EVICTED: &str = "Evicted";
@@ -32,6 +34,16 @@ pub fn is_terminal(pod: &Pod) -> bool {
 /// Whether a pod in this `status.phase` has succeeded or failed. [`is_terminal`] takes a whole pod.
 pub fn is_terminal_phase(phase: &str) -> bool {
     PodPhase::parse(phase).is_terminal()
+}
+
+/// The UID under which a pod's node knows it, which names the pod's link and events. For a mirror pod, that is the UID of
+/// its static pod.
+///
+/// Users can set the annotation of a mirror pod, so only a digest counts. It is safe in a script, and equals no UID of the API.
+pub fn uid_on_node(pod: &ObjectMeta) -> &str {
+    let is_digest = |text: &&str| text.len() == 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let of_static_pod = pod.annotation(MIRROR_POD).filter(is_digest);
+    of_static_pod.unwrap_or(pod.uid())
 }
 
 /// Whether the pod is neither terminal nor being deleted.

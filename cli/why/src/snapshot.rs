@@ -406,9 +406,8 @@ impl Snapshot {
     /// The events of an object, newest first. The result is also empty if the events cannot be read, so a rule that
     /// concludes from their absence must use [`Self::checked`].
     pub(crate) fn events(&self, meta: &ObjectMeta) -> &[Arc<Event>] {
-        // The events of a static pod have the UID that its node has given it, which its mirror pod has in an annotation.
-        let mirrored = meta.annotation(corten_api::rules::keys::MIRROR_POD);
-        let uid = mirrored.unwrap_or(meta.uid());
+        // The events of a static pod have the UID that its node has given it.
+        let uid = corten_api::rules::pod::uid_on_node(meta);
         let fields = FieldSelector::equals("involvedObject.uid", uid).to_string();
         let query = Query {
             fields,

@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
 use corten_api::rules::network_policy::known_set;
 use corten_proxy_core::policy::PodInfo;
@@ -408,9 +407,9 @@ fn range<T: PartialEq + std::fmt::Display>(first: T, last: T) -> String {
     }
 }
 
-/// The pod's UID. The API server assigns UIDs, so a UID is safe to put into an nft script without escaping.
+/// The UID under which the node agent knows the pod. It is safe to put into an nft script without escaping.
 fn uid(pod: &PodInfo) -> &str {
-    pod.metadata.uid()
+    corten_api::rules::pod::uid_on_node(&pod.metadata)
 }
 
 /// The first `bytes` bytes of the SHA-256 of `text`, in hex. With a weaker hash, users could choose names that collide,
@@ -449,6 +448,19 @@ mod tests {
                 .push(Arc::new(from_value(policy).unwrap()));
         }
         snapshot
+    }
+
+    #[test]
+    fn a_mirror_pod_has_the_link_of_its_static_pod_unless_the_annotation_is_no_digest() {
+        let digest = "0123456789abcdef0123456789abcdef";
+        for (annotation, uid) in [(digest, digest), ("small", "large")] {
+            let mut given = snapshot(&json!({}));
+            let annotations = json!({corten_api::rules::keys::MIRROR_POD: annotation});
+            Arc::make_mut(&mut given.pods[0]).metadata.annotations =
+                from_value(annotations).unwrap();
+            let tables = format!("{:?}", compile(&given));
+            assert!(tables.contains(&veth_name(uid)), "{annotation}");
+        }
     }
 
     // A recent kernel gives the same verdicts without the rule against fragments, so the test can only check that the

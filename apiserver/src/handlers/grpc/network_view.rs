@@ -13,6 +13,7 @@ use bytes::Bytes;
 use corten_api::meta;
 use corten_api::rules::cloud::PROVIDED_NODE_IP;
 use corten_api::rules::ingress::{NODE_LABEL, PORTS_ANNOTATION};
+use corten_api::rules::keys::MIRROR_POD;
 use corten_api::rules::network_policy::POD_SUBRESOURCE;
 use corten_api::rules::node::CONTROL_PLANE;
 use corten_api::rules::wireguard::{ANNOTATION as WIREGUARD_ANNOTATION, ROTATE_ANNOTATION};
@@ -32,7 +33,10 @@ pub(super) struct Mask(Value);
 static POD: LazyLock<Mask> = LazyLock::new(|| {
     let container = json!({"ports": true, "restartPolicy": true});
     Mask(json!({
-        "metadata": {"namespace": true, "name": true, "uid": true, "creationTimestamp": true, "labels": true},
+        "metadata": {
+            "namespace": true, "name": true, "uid": true, "creationTimestamp": true, "labels": true,
+            "annotations": {MIRROR_POD: true},
+        },
         "spec": {"nodeName": true, "hostNetwork": true, "containers": container, "initContainers": container},
         "status": {"phase": true, "podIPs": true},
     }))
