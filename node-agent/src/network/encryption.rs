@@ -1,6 +1,6 @@
 //! Encrypts the pod traffic between nodes with WireGuard. See docs/decisions/0073.
 //!
-//! The route reconciler calls [`Encryption::round`], which configures the device and decides for each other node whether
+//! The route reconciler calls `Encryption::round`, which configures the device and decides for each other node whether
 //! its pods are reached through the device, by a plain route, or not at all. A running node goes through these phases:
 //!
 //! ```text
