@@ -314,7 +314,8 @@ fn pulls(host: &UserHost) -> Result<()> {
         "corten kubectl run far --image registry.test/far:1
          corten kubectl run near --image localhost:5000/near:1 --command udp-serve 7777
          corten kubectl expose pod near --type LoadBalancer --protocol UDP --port 7777
-         corten kubectl wait --for condition=Ready --timeout 90s pod/far pod/near",
+         corten kubectl wait --for condition=Ready --timeout 90s pod/far pod/near ||
+             { corten kubectl events >&2; exit 1; }",
     )?;
     step("UDP is published too");
     shows(host, "ss -Hlun sport 7777", &["127.0.0.1:7777"])?;

@@ -23,7 +23,7 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the node until its process or `pasta` ends.
 pub(super) fn run(plan: &Plan) -> Result<()> {
-    let mut pasta = unshare_with_pasta(plan)?;
+    let mut pasta = unshare_with_pasta()?;
     mounts::prepare(plan, std::env::var_os(DELEGATED_VARIABLE).is_some())?;
     wait_for_network(&mut pasta)?;
     // The node's process inherits the connection to the launcher, which is standard input.
@@ -54,10 +54,10 @@ pub(super) fn run(plan: &Plan) -> Result<()> {
 
 /// Moves the calling thread into the node's new namespaces, and starts `pasta` in the host's. Namespaces belong to
 /// threads, so a thread that was started earlier is still in the host's.
-fn unshare_with_pasta(plan: &Plan) -> Result<Pasta> {
+fn unshare_with_pasta() -> Result<Pasta> {
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::scope(|scope| {
-        let on_host = scope.spawn(move || Pasta::start(receiver.recv()?, &plan.flags));
+        let on_host = scope.spawn(move || Pasta::start(receiver.recv()?));
         unshare(NAMESPACES).context("cannot create the node's namespaces")?;
         sender.send(std::fs::File::open("/proc/thread-self/ns/net")?)?;
         // This makes the closure own the sender, so that an error above also ends the other thread.

@@ -46,6 +46,7 @@ async fn serve(
     configs.node_agent.resolv_conf = mounts::RESOLV_CONF.into();
     configs.proxy.resolv_conf = Some(mounts::RESOLV_CONF.into());
     ports::publish_api(&launcher, plan, &shutdown)?;
+    ports::open_loopback(&launcher, plan, &shutdown)?;
     let publish = |admin: &Client| ports::publish(admin, &settings.name, launcher, plan, &shutdown);
     let cluster = up::serve(&settings, configs, &plan.paths, &shutdown, publish);
     Box::pin(cluster).await

@@ -1,5 +1,5 @@
 //! The way out of a rootless node. `pasta` gives the node a link, and turns the packets on it into ordinary sockets of
-//! the user. It forwards no port to the node: the module `ports` does that.
+//! the user. It forwards no port in either direction: the module `ports` does that.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -11,8 +11,6 @@ use std::thread::JoinHandle;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use rustix::process::Pid;
-
-use super::Flags;
 
 /// The address of every rootless node. It does not depend on the host's, which changes when a laptop moves.
 pub(super) const NODE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 243, 0, 2));
@@ -33,12 +31,12 @@ pub(super) struct Pasta {
 
 impl Pasta {
     /// Starts `pasta` for the network namespace `namespace`. The calling thread must be in the host's.
-    pub(super) fn start(namespace: File, flags: &Flags) -> Result<Self> {
+    pub(super) fn start(namespace: File) -> Result<Self> {
         let (output, input) = std::io::pipe()?;
         // The namespace is passed as standard input. `pasta` drops its capabilities first, and could then not open
         // another process's entry in `/proc`.
         let child = Command::new("pasta")
-            .args(arguments(&flags.loopback_ports))
+            .args(arguments())
             .args(["--netns", "/proc/self/fd/0"])
             .stdin(namespace)
             .stdout(input.try_clone()?)
@@ -73,13 +71,7 @@ pub(super) fn is_on_link(ip: IpAddr) -> bool {
 }
 
 /// The options of `pasta`. Its releases since March 2023 have all of them.
-fn arguments(loopback_ports: &[u16]) -> Vec<String> {
-    let ports = Vec::from_iter(loopback_ports.iter().map(u16::to_string));
-    let to_host = if ports.is_empty() {
-        "none".to_owned()
-    } else {
-        ports.join(",")
-    };
+fn arguments() -> Vec<String> {
     let line = [
         "--foreground --stderr --quiet --no-netns-quit --config-net --ipv4-only",
         // With `lo` as the template and all addresses given, `pasta` also starts on a host that is offline.
@@ -88,8 +80,7 @@ fn arguments(loopback_ports: &[u16]) -> Vec<String> {
         &format!("--dns-forward {DNS_FORWARDER}"),
         // By default, `pasta` would open the node's ports on all of the host's addresses, and the host's loopback
         // address to every pod.
-        "--tcp-ports none --udp-ports none --udp-ns none --no-map-gw",
-        &format!("--tcp-ns {to_host}"),
+        "--tcp-ports none --udp-ports none --tcp-ns none --udp-ns none --no-map-gw",
     ]
     .join(" ");
     line.split(' ').map(str::to_owned).collect()

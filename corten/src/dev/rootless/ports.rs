@@ -8,7 +8,7 @@ pub(super) mod sockets;
 mod relay;
 mod wanted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -64,6 +64,15 @@ pub(super) fn publish_api(launcher: &Launcher, plan: &Plan, stop: &Shutdown) -> 
         .with_context(|| format!("the API cannot listen on {address}"))
 }
 
+/// Opens the host's ports of `--loopback-port` to the node until `stop`.
+pub(super) fn open_loopback(launcher: &Arc<Launcher>, plan: &Plan, stop: &Shutdown) -> Result<()> {
+    for &port in &BTreeSet::from_iter(plan.flags.loopback_ports.clone()) {
+        relay::start_to_host(Arc::clone(launcher), port, stop)
+            .with_context(|| format!("cannot open the host's port {port} to the node"))?;
+    }
+    Ok(())
+}
+
 /// Starts a task that publishes the ports of Services, of pods and of the ingress until `stop`.
 pub(super) fn publish(
     client: &Client,
@@ -85,7 +94,7 @@ pub(super) fn publish(
     spawn_until("published-ports", stop, async move {
         loop {
             let mut listening = wanted::listening_ports();
-            // On these ports, `pasta` listens for the opposite direction.
+            // On these ports, the relay listens for the opposite direction.
             listening.retain(|port| !publisher.plan.flags.loopback_ports.contains(port));
             let wanted = wanted::of(&services.list(), &pods.list(), &listening);
             // Binding waits for the launcher, and the status is written to a disk.

@@ -1,5 +1,6 @@
 //! Copies TCP connections and UDP datagrams between a socket on the host and an address in the node's network. To the
 //! target, they come from the node itself, so Services and host ports treat them like any other local client.
+//! TCP connections to the ports of `--loopback-port` are copied in the opposite direction.
 
 use std::collections::HashMap;
 use std::io;
@@ -9,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::shutdown::{Shutdown, spawn_until};
-use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tasks::{TaskKind, isolated, spawn};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use super::sockets::Transport;
+use super::sockets::{Launcher, Transport};
 
 /// The most TCP connections or UDP clients of one published port. Each takes descriptors of the process that runs all
 /// roles. Further connections wait in the listen backlog, and further clients' datagrams are dropped.
@@ -36,7 +37,8 @@ pub(super) fn start(
     match transport {
         Transport::Tcp => {
             let listener = TcpListener::from_std(socket.into())?;
-            spawn_until("tcp-relay", stop, relay_tcp(listener, target));
+            let connect = move || TcpStream::connect(target);
+            spawn_until("tcp-relay", stop, relay_tcp(listener, connect));
         }
         Transport::Udp => {
             let socket = Arc::new(UdpSocket::from_std(socket.into())?);
@@ -46,24 +48,45 @@ pub(super) fn start(
     Ok(())
 }
 
-async fn relay_tcp(listener: TcpListener, target: SocketAddr) {
+/// Starts relaying from `port` of the node's loopback address to the same port of the host's, until `stop`.
+///
+/// `pasta` has an option for this, but with it, Debian 12's release stalls some downloads shortly before their end.
+pub(super) fn start_to_host(launcher: Arc<Launcher>, port: u16, stop: &Shutdown) -> io::Result<()> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let listener = std::net::TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(listener)?;
+    let connect = move || {
+        let socket = isolated(true, || launcher.tcp_socket());
+        async move { socket?.connect(address).await }
+    };
+    spawn_until("tcp-relay", stop, relay_tcp(listener, connect));
+    Ok(())
+}
+
+/// Accepts connections, and copies between each and a new one from `connect`.
+async fn relay_tcp<F>(listener: TcpListener, connect: impl Fn() -> F)
+where
+    F: Future<Output = io::Result<TcpStream>> + Send + 'static,
+{
     let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         let Ok((client, _)) = listener.accept().await else {
             tokio::time::sleep(ERROR_PAUSE).await;
             continue;
         };
+        let server = connect();
         spawn("relayed-connection", TaskKind::Connection, async move {
-            if let Err(error) = copy(client, target).await {
-                tracing::debug!(%target, %error, "a relayed connection has failed");
+            let address = client.local_addr().ok();
+            if let Err(error) = async { copy(client, server.await?).await }.await {
+                tracing::debug!(?address, %error, "a relayed connection has failed");
             }
             drop(permit);
         });
     }
 }
 
-async fn copy(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let mut server = TcpStream::connect(target).await?;
+async fn copy(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     tokio::io::copy_bidirectional(&mut client, &mut server).await?;

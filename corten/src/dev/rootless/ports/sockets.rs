@@ -1,5 +1,5 @@
-//! The connection between a rootless node and its launcher. The node asks for a socket at an address of the host, and
-//! the launcher binds it and passes it over. A socket stays in the network namespace in which it was created.
+//! The connection between a rootless node and its launcher. The node asks for a socket in the host's network, and the
+//! launcher creates it and passes it over. A socket stays in the network namespace in which it was created.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 use corten_base::shutdown::Shutdown;
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{
@@ -15,8 +16,9 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
 };
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpSocket;
 
-/// The size limit of a request, which is a [`Transport`] and an address as JSON.
+/// The size limit of a [`Request`] as JSON.
 const REQUEST_BYTES_MAX: usize = 256;
 /// The listen backlog of a published port. The standard library's 128 would drop a load test's burst of connections.
 const BACKLOG: i32 = 4_096;
@@ -26,6 +28,15 @@ const BACKLOG: i32 = 4_096;
 pub(crate) enum Transport {
     Tcp,
     Udp,
+}
+
+/// A socket that the node asks the launcher for.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// A socket that is bound to this address, and listens if it is for TCP.
+    Bound(Transport, SocketAddr),
+    /// An IPv4 TCP socket that is not connected yet.
+    Unconnected,
 }
 
 /// The launcher's end of the connection. A thread answers the node's requests.
@@ -53,10 +64,10 @@ impl Server {
 fn answer(connection: &OwnedFd) -> io::Result<()> {
     let mut request = [0; REQUEST_BYTES_MAX];
     let (length, _) = retry_on_intr(|| net::recv(connection, &mut request, RecvFlags::empty()))?;
-    let (transport, address): (Transport, SocketAddr) = serde_json::from_slice(&request[..length])?;
-    let socket = match transport {
-        Transport::Tcp => listen(address),
-        Transport::Udp => UdpSocket::bind(address).map(OwnedFd::from),
+    let socket = match serde_json::from_slice(&request[..length])? {
+        Request::Bound(Transport::Tcp, address) => listen(address),
+        Request::Bound(Transport::Udp, address) => UdpSocket::bind(address).map(OwnedFd::from),
+        Request::Unconnected => TcpSocket::new_v4().and_then(|it| it.as_fd().try_clone_to_owned()),
     };
     let number = |error: &io::Error| Errno::from_io_error(error).unwrap_or(Errno::INVAL);
     let error = socket
@@ -79,37 +90,65 @@ fn listen(address: SocketAddr) -> io::Result<OwnedFd> {
 }
 
 /// The node's end of the connection to the launcher.
-pub(crate) struct Launcher(OwnedFd);
+pub(crate) struct Launcher {
+    connection: OwnedFd,
+    /// Held from a request until its answer, so that each caller gets the socket that it has asked for.
+    asking: Mutex<()>,
+}
 
 impl Launcher {
     /// Takes the connection from standard input, and puts `/dev/null` there, so that no child process inherits it.
     pub(crate) fn from_stdin() -> io::Result<Self> {
         let connection = io::stdin().as_fd().try_clone_to_owned()?;
         nix::unistd::dup2_stdin(std::fs::File::open("/dev/null")?)?;
-        Ok(Self(connection))
+        Ok(Self {
+            connection,
+            asking: Mutex::new(()),
+        })
     }
 
     /// Starts a thread that triggers `shutdown` when the connection ends.
     pub(crate) fn trigger_at_disconnect(self: &Arc<Self>, shutdown: Shutdown) {
         let launcher = Arc::clone(self);
         std::thread::spawn(move || {
-            let _ = retry_on_intr(|| poll(&mut [PollFd::new(&launcher.0, PollFlags::RDHUP)], None));
+            let _ = retry_on_intr(|| {
+                poll(
+                    &mut [PollFd::new(&launcher.connection, PollFlags::RDHUP)],
+                    None,
+                )
+            });
             tracing::info!("the launcher has disconnected, stopping");
             shutdown.trigger();
         });
     }
 
     /// Returns a socket that is bound to `address` on the host, and listens if it is for TCP. Blocks until the launcher
-    /// answers. Calls must not overlap.
+    /// answers.
     pub(crate) fn bind(&self, transport: Transport, address: SocketAddr) -> io::Result<OwnedFd> {
-        let request = serde_json::to_vec(&(transport, address))?;
-        retry_on_intr(|| net::send(&self.0, &request, SendFlags::NOSIGNAL))?;
+        self.ask(&Request::Bound(transport, address))
+    }
+
+    /// Returns a non-blocking socket that can connect to an IPv4 address of the host. Blocks until the launcher answers.
+    pub(crate) fn tcp_socket(&self) -> io::Result<TcpSocket> {
+        let socket = self.ask(&Request::Unconnected)?;
+        Ok(TcpSocket::from_std_stream(socket.into()))
+    }
+
+    fn ask(&self, request: &Request) -> io::Result<OwnedFd> {
+        let request = serde_json::to_vec(request)?;
+        let _asking = self.asking.lock();
+        retry_on_intr(|| net::send(&self.connection, &request, SendFlags::NOSIGNAL))?;
         let mut error = [0; size_of::<i32>()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         retry_on_intr(|| {
             let mut data = [IoSliceMut::new(&mut error)];
-            net::recvmsg(&self.0, &mut data, &mut control, RecvFlags::CMSG_CLOEXEC)
+            net::recvmsg(
+                &self.connection,
+                &mut data,
+                &mut control,
+                RecvFlags::CMSG_CLOEXEC,
+            )
         })?;
         let socket = control.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut passed) => passed.next(),
