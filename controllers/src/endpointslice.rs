@@ -49,7 +49,7 @@ pub struct EndpointSlices {
     pub services: Cache<Service>,
     /// All pods.
     pub pods: Cache<Pod>,
-    /// All nodes, for their zones.
+    /// All nodes, for their existence and their zones.
     pub nodes: Cache<Node>,
     /// All slices, indexed by [`BY_SERVICE`].
     pub slices: Cache<EndpointSlice>,
@@ -125,12 +125,16 @@ impl EndpointSlices {
         services::of_pod(&self.services, change)
     }
 
-    /// Returns the Services to reconcile when a node changes. A new zone affects the Services of the node's pods. A new
-    /// zone or CPU capacity affects all Services with `topology-mode: Auto`.
+    /// Returns the Services to reconcile when a node changes. A new Node or zone affects the Services of the node's
+    /// pods. A new zone or CPU capacity affects all Services with `topology-mode: Auto`.
+    ///
+    /// The deletion of a Node does not reconcile its pods' Services, because a host that still runs registers again at once.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
         let old = change.old().filter(|_| !change.is_removed());
-        let moved = old.is_some_and(|old| topology::zone(old) != topology::zone(node));
+        let moved = old.map_or(!change.is_removed(), |old| {
+            topology::zone(old) != topology::zone(node)
+        });
         if !moved && old.and_then(|old| topology::cpu(old)) == topology::cpu(node) {
             return Vec::new();
         }
@@ -175,7 +179,17 @@ impl Controller for EndpointSlices {
         let Some(service) = self.services.get_named(key) else {
             return View::default();
         };
-        let pods = services::pods_of(&service, &self.pods);
+        let mut pods = services::pods_of(&service, &self.pods);
+        // A pod whose Node is gone has nobody to report that it has stopped. Upstream leaves it out too.
+        if !services::publishes_unready(&service) {
+            let has_node = |name: &String| self.nodes.get("", name).is_some();
+            pods.retain(|pod| {
+                pod.spec
+                    .as_ref()
+                    .and_then(|it| it.node_name.as_ref())
+                    .is_none_or(has_node)
+            });
+        }
         let slices = self.slices.by_index(BY_SERVICE, &key.to_string());
         let mut zones = BTreeMap::new();
         for name in pods

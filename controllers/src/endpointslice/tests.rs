@@ -160,6 +160,17 @@ fn hints_follow_traffic_distribution() {
 }
 
 #[test]
+fn a_pod_whose_node_is_gone_is_no_endpoint_unless_unready_ones_are_published() {
+    let mut orphan = pod("a", "10.0.0.1", 80, true, false);
+    orphan.spec.as_mut().expect("a spec").node_name = Some("gone".to_owned());
+    for (is_published, expected) in [(false, 0), (true, 1)] {
+        let service = service(json!({"publishNotReadyAddresses": is_published}));
+        let slices = written(&plan(service, vec![orphan.clone()], vec![]));
+        assert_eq!(slices[0].endpoints.iter().flatten().count(), expected);
+    }
+}
+
+#[test]
 fn named_ports_may_differ_per_pod() {
     let pods = vec![
         pod("a", "10.0.0.1", 80, true, false),
