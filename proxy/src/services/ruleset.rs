@@ -85,6 +85,9 @@ pub struct Ruleset {
     /// The load balancer addresses that this node may hold besides its own addresses. Connections to ports that no
     /// Service defines on them are refused, node ports included.
     pub announced: BTreeSet<IpAddr>,
+    /// The health check node ports. They stay open on the `announced` addresses, because a cloud's load balancer that
+    /// passes packets through unchanged sends its probes to its own address.
+    pub health_ports: BTreeSet<u16>,
     /// The session affinity sets by name, each with its timeout in seconds.
     pub affinity: BTreeMap<String, u32>,
 }
@@ -112,6 +115,7 @@ pub fn compute(model: &Model, scope: &Scope) -> Ruleset {
     // never replace an existing entry.
     for (id, _, port) in &ports {
         rules.addresses.insert(port.cluster_ip);
+        rules.health_ports.extend(port.health_port);
         add_cluster(&mut rules, id, port, scope);
     }
     let node_ports = NodePorts::of(model);

@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
-use std::net::IpAddr;
 
 use corten_api::rules::ingress::GATEWAY_PORT;
 use corten_api::rules::ip::Family;
 
 use super::{IGNORE, MASQUERADE_MARK, NodePortKey, Ruleset, Scope, ServiceKey};
 use crate::host::VXLAN_PORT;
+
+/// The port on which load balancers check the health of a node, as with kube-proxy.
+const NODE_HEALTH_PORT: u16 = 10256;
 
 /// The name of an nftables table for Services. Each IP family has its own table, so that a failure in one does not
 /// affect the other.
@@ -55,6 +57,7 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
   map closed-nodeports {{ type inet_proto . inet_service : verdict; }}
   set addresses {{ type {address}; }}
   set announced {{ type {address}; }}
+  set health-ports {{ type inet_service; }}
   chain mark-masquerade {{
     meta mark set meta mark or {mark}
   }}
@@ -123,6 +126,8 @@ fn hooks(ip: &str, scope: &Scope) -> String {
   chain filter-input {{
     type filter hook input priority -5; policy accept;
     ct state new tcp dport {GATEWAY_PORT} accept
+    ct state new {ip} daddr @announced tcp dport {NODE_HEALTH_PORT} accept
+    ct state new {ip} daddr @announced tcp dport @health-ports accept
     ct state new {ip} daddr @announced meta l4proto {{ tcp, udp, sctp }} goto refuse
     ct state new jump closed-ports
   }}
@@ -247,6 +252,13 @@ pub fn diff(table: Table<'_>, old: &Ruleset, new: &Ruleset) -> String {
         &old.announced,
         &new.announced,
     );
+    set(
+        &mut script,
+        table,
+        "health-ports",
+        &old.health_ports,
+        &new.health_ports,
+    );
     let gone: Vec<&String> = old
         .chains
         .keys()
@@ -268,12 +280,12 @@ pub fn diff(table: Table<'_>, old: &Ruleset, new: &Ruleset) -> String {
     script
 }
 
-fn set(
+fn set<T: Ord + ToString>(
     script: &mut String,
     table: Table<'_>,
     name: &str,
-    old: &BTreeSet<IpAddr>,
-    new: &BTreeSet<IpAddr>,
+    old: &BTreeSet<T>,
+    new: &BTreeSet<T>,
 ) {
     for (verb, these, others) in [("delete", old, new), ("add", new, old)] {
         let changed: Vec<String> = these.difference(others).map(ToString::to_string).collect();
