@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use corten_api::rules::ip::PerFamily;
+use corten_api::rules::ip::{Family, PerFamily};
 use corten_api::rules::node::is_ready;
 use corten_base::shutdown::Shutdown;
 use corten_node_agent::traits::CNI_NOT_INITIALIZED;
@@ -356,7 +356,7 @@ pub(crate) fn save_networks(paths: &Paths, networks: &Networks) -> Result<()> {
 }
 
 /// The node's addresses from `--node-ip`, with the cluster's primary IP family first. Without the flag, the address in
-/// the primary family is detected.
+/// the primary family is detected. As with the kubelet, `0.0.0.0` and `::` ask for the detected address too.
 pub(crate) fn addresses(
     given: Option<PerFamily<IpAddr>>,
     networks: &Networks,
@@ -368,7 +368,20 @@ pub(crate) fn addresses(
     let primary = given.of(family).with_context(|| {
         format!("--node-ip needs an {family} address: that is the cluster's primary family")
     })?;
-    Ok(PerFamily::single(primary).with(given.of(family.other())))
+    let resolve = |ip: IpAddr| {
+        if ip.is_unspecified() {
+            address(Family::of(ip))
+        } else {
+            Ok(ip)
+        }
+    };
+    let secondary = given.of(family.other()).map(resolve).transpose()?;
+    Ok(PerFamily::single(resolve(primary)?).with(secondary))
+}
+
+/// Whether `--node-ip` leaves the node's address to be detected.
+pub(crate) fn is_detected(given: Option<PerFamily<IpAddr>>) -> bool {
+    given.is_none_or(|given| given.iter().all(IpAddr::is_unspecified))
 }
 
 /// The host name in lower case, as a node is named by default.

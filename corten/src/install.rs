@@ -96,7 +96,7 @@ impl HostOptions {
             name,
             ip: ips.primary(),
             previous_ip: None,
-            is_ip_detected: self.node_ip.is_none(),
+            is_ip_detected: host::is_detected(self.node_ip),
             secondary_ip: ips.secondary(),
             external_ips: self
                 .node_external_ip

@@ -18,7 +18,12 @@ const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 #[test]
 fn a_cluster_on_a_cloud_starts_without_its_controller_and_leaves_it_the_addresses() -> Result<()> {
     let cluster = Cluster::bare("cloud", 2)?;
-    let flags = ["--cloud-provider=external", "--provider-id=fake://h1"];
+    let node_ip = format!("--node-ip={}", ip(&cluster, "h1"));
+    let flags = [
+        "--cloud-provider=external",
+        "--provider-id=fake://h1",
+        &node_ip,
+    ];
     has(
         &cluster.init("h1", &flags)?,
         &["once a cloud controller manager has initialized it"],
@@ -26,8 +31,13 @@ fn a_cluster_on_a_cloud_starts_without_its_controller_and_leaves_it_the_addresse
     let token = cluster.token("h1", "node")?;
     let refused = cluster.join("h2", &token, &["--provider-id=fake://"]);
     has(&format!("{refused:?}"), &["lacks the machine's ID"])?;
-    cluster.join("h2", &token, &[])?;
+    cluster.join("h2", &token, &["--node-ip=0.0.0.0"])?;
     for host in ["h1", "h2"] {
+        let annotations = cluster.field("node", host, "/metadata/annotations")?;
+        ensure!(
+            annotations.contains("provided-node-ip") == (host == "h1"),
+            "{annotations}"
+        );
         has(
             &cluster.field("node", host, "/spec/taints")?,
             &[UNINITIALIZED],
@@ -38,6 +48,8 @@ fn a_cluster_on_a_cloud_starts_without_its_controller_and_leaves_it_the_addresse
         &["no cloud controller manager runs"],
     )?;
     keeps_the_clouds_addresses(&cluster, &token)?;
+    frees_the_clouds_choice(&cluster)?;
+    rejects_a_pod_of_an_earlier_machine(&cluster)?;
     refuses_anothers_provider_id(&cluster)?;
     answers_load_balancers(&cluster)
 }
@@ -80,6 +92,49 @@ fn keeps_the_clouds_addresses(cluster: &Cluster, token: &str) -> Result<()> {
     Ok(())
 }
 
+fn frees_the_clouds_choice(cluster: &Cluster) -> Result<()> {
+    step("a host that was given its address can leave the choice to the cloud");
+    cluster
+        .lab()
+        .override_setting("h1", Role::NodeAgent, "are_node_ips_detected = true")?;
+    cluster.corten("h1", &["host", "restart", "node-agent"])?;
+    eventually("the annotation goes", || {
+        let annotations = cluster.field("node", "h1", "/metadata/annotations")?;
+        ensure!(!annotations.contains("provided-node-ip"), "{annotations}");
+        Ok(())
+    })
+}
+
+/// A spot machine can come back under its old name, with other labels.
+fn rejects_a_pod_of_an_earlier_machine(cluster: &Cluster) -> Result<()> {
+    step("a pod that the node now rejects is no longer Ready");
+    cluster.lab().stop_host("h2", Some(Role::NodeAgent))?;
+    cluster.apply(
+        "{apiVersion: v1, kind: Pod, metadata: {name: earlier},
+          spec: {nodeName: h2, nodeSelector: {pool: gone}, containers: [{name: c, image: none}]}}",
+    )?;
+    let container = json!({"name": "c", "image": "none", "imageID": "", "ready": true, "restartCount": 0, "state": {"running": {}}});
+    let status = json!({"phase": "Running", "podIP": "10.244.1.9", "containerStatuses": [container],
+        "conditions": [{"type": "Ready", "status": "True"}]});
+    let patch = json!({"status": status}).to_string();
+    cluster.kubectl(&[
+        "patch",
+        "pod",
+        "earlier",
+        "--subresource=status",
+        "-p",
+        &patch,
+    ])?;
+    cluster.lab().start_host("h2", Some(Role::NodeAgent))?;
+    cluster.shows(&["get", "pod", "earlier"], &["0/1", "NodeAffinity"])?;
+    let status = cluster.field("pod", "earlier", "/status")?;
+    ensure!(
+        !status.contains("Ready") && !status.contains("podIP"),
+        "{status}"
+    );
+    Ok(())
+}
+
 fn refuses_anothers_provider_id(cluster: &Cluster) -> Result<()> {
     step("a node cannot take the provider ID of another");
     let claim = json!({"spec": {"providerID": "fake://h1"}}).to_string();
@@ -92,6 +147,47 @@ fn refuses_anothers_provider_id(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Google's load balancer leaves the destination of its probes unchanged, and its agent makes that address local.
+fn answers_at_the_balancers_address(cluster: &Cluster) -> Result<()> {
+    cluster.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: passed}, spec: {type: LoadBalancer, selector: {app: none},
+          externalTrafficPolicy: Local, healthCheckNodePort: 30999, ports: [{port: 80}]}}",
+    )?;
+    let status =
+        json!({"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.50"}]}}}).to_string();
+    cluster.kubectl(&[
+        "patch",
+        "service",
+        "passed",
+        "--subresource=status",
+        "--type=merge",
+        "-p",
+        &status,
+    ])?;
+    cluster.on(
+        "h2",
+        &["ip", "route", "add", "local", "203.0.113.50", "dev", "lo"],
+    )?;
+    let get = |port: u16| {
+        cluster.on(
+            "h2",
+            &[
+                "curl",
+                "-sim3",
+                "--noproxy",
+                "*",
+                &format!("203.0.113.50:{port}/healthz"),
+            ],
+        )
+    };
+    eventually("the node's other ports are closed there", || {
+        let set = cluster.on("h2", &["nft", "list", "set", "ip", "corten", "announced"])?;
+        has(&set, &["203.0.113.50"])
+    })?;
+    eventually("the Service's health check", || has(&get(30999)?, &["503"]))?;
+    has(&get(10256)?, &["200"])
+}
+
 fn answers_load_balancers(cluster: &Cluster) -> Result<()> {
     step("a load balancer sees whether the node stays, and nothing else");
     for (path, code) in [
@@ -102,6 +198,7 @@ fn answers_load_balancers(cluster: &Cluster) -> Result<()> {
     ] {
         probe(cluster, "h2", &format!("10256/{path}"), code)?;
     }
+    answers_at_the_balancers_address(cluster)?;
     cluster.kubectl(&[
         "taint",
         "node",

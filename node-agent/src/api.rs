@@ -145,9 +145,34 @@ fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Value, serde_json::Erro
             fields.entry(name).or_insert(Value::Null);
         }
         clear_condition_texts(fields);
+        if status.conditions.is_none() {
+            remove_earlier_run(fields);
+        }
         remove_transient_conditions(fields);
     }
     Ok(json!({"metadata": {"uid": pod.metadata.uid}, "status": wanted}))
+}
+
+/// Makes the status patch of a rejected pod, which has no conditions, remove what the node has reported about an earlier
+/// run. A pod that is rejected after a reboot would otherwise stay Ready, and count for its disruption budget.
+fn remove_earlier_run(status: &mut serde_json::Map<String, Value>) {
+    for field in [
+        "containerStatuses",
+        "initContainerStatuses",
+        "ephemeralContainerStatuses",
+        "podIP",
+        "podIPs",
+    ] {
+        status.entry(field).or_insert(Value::Null);
+    }
+    let own = [
+        "PodReadyToStartContainers",
+        "Initialized",
+        "ContainersReady",
+        "Ready",
+    ];
+    let deletions = own.map(|type_| json!({"$patch": "delete", "type": type_}));
+    status.insert("conditions".to_owned(), json!(deletions));
 }
 
 /// Sets an absent `reason` and `message` of each condition in a status patch to `null`. A condition that became true

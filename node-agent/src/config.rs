@@ -19,6 +19,9 @@ pub struct Config {
     pub node_name: String,
     /// The IP addresses of the node. If empty, the address of the default route's interface is used.
     pub node_ips: Vec<IpAddr>,
+    /// Whether `node_ips` were detected from the default route, and not chosen with `--node-ip`. A cloud controller manager
+    /// is then free to give the Node other addresses.
+    pub are_node_ips_detected: bool,
     /// The IP addresses at which clients outside the cluster reach the node, as behind 1:1 NAT. They become the Node's
     /// addresses of type ExternalIP. A cloud controller manager replaces them with its own.
     pub node_external_ips: Vec<IpAddr>,
@@ -297,6 +300,7 @@ impl Default for Config {
         Self {
             node_name: String::new(),
             node_ips: Vec::new(),
+            are_node_ips_detected: false,
             node_external_ips: Vec::new(),
             cloud_provider: CloudProvider::None,
             provider_id: String::new(),

@@ -24,7 +24,7 @@ use crate::devices::{self, Resources};
 use crate::fence::Fence;
 use crate::host::HostFacts;
 use crate::host::pressure::Pressures;
-use crate::traits::{ImageService, PodNetwork};
+use crate::traits::{ImageService, NetworkError, PodNetwork};
 
 pub use disks::DiskMonitor;
 pub use registration::{Registration, check_provider_id, taints};
@@ -167,7 +167,26 @@ impl NodeReporter {
         }
     }
 
+    /// Waits for the pod network of a node that was ready before this agent started. A restart of the agent would
+    /// otherwise show as a moment of NotReady, for which controllers taint the node.
+    async fn wait_for_restored_network(&self, shutdown: &Shutdown) {
+        let was_ready = self
+            .seen
+            .borrow()
+            .as_deref()
+            .is_some_and(corten_api::rules::node::is_ready);
+        let deadline = tokio::time::Instant::now() + CHECK;
+        while was_ready
+            && matches!(self.network.ready(), Err(NetworkError::NoPodCidr))
+            && tokio::time::Instant::now() < deadline
+            && !shutdown.is_triggered()
+        {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     async fn keep_status(&self, shutdown: Shutdown) {
+        self.wait_for_restored_network(&shutdown).await;
         let mut pressures = self.pressures.clone();
         let mut stop = self.is_stopping.clone();
         let mut devices = self.devices.clone();
@@ -236,7 +255,7 @@ impl NodeReporter {
                 Ok(()) = stop.changed() => {}
                 Ok(()) = devices.changed() => {}
                 Ok(()) = disks.changed() => {}
-                () = deletion_or_new_cidrs(&mut changes, &mut last) => {}
+                () = deletion_or_new_addresses(&mut changes, &mut last) => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -295,13 +314,22 @@ pub fn event_reference(name: &str) -> ObjectReference {
     }
 }
 
-/// Waits until the Node is deleted or its pod CIDRs change. Stores each version of the Node that it sees in `last`.
+/// Waits until the Node is deleted, or its addresses or pod CIDRs change. Stores each version of the Node that it sees in `last`.
 /// Cancel-safe.
-async fn deletion_or_new_cidrs(changes: &mut Changes<Node>, last: &mut Option<Arc<Node>>) {
+async fn deletion_or_new_addresses(changes: &mut Changes<Node>, last: &mut Option<Arc<Node>>) {
     while let Some(change) = changes.next().await {
         *last = Some(Arc::clone(change.object()));
-        let has_new_cidrs = |old: &Arc<Node>| pod_cidrs(old) != pod_cidrs(change.object());
-        if change.is_removed() || change.old().is_some_and(has_new_cidrs) {
+        let addresses = |node: &Node| {
+            (
+                pod_cidrs(node),
+                node.status.as_ref().and_then(|it| it.addresses.clone()),
+            )
+        };
+        if change.is_removed()
+            || change
+                .old()
+                .is_some_and(|old| addresses(old) != addresses(change.object()))
+        {
             return;
         }
     }

@@ -249,6 +249,29 @@ pub trait VolumeService: Send + Sync + 'static {
     async fn report_to_new_node(&self) {}
     /// Adds the usage of volumes to the agent's metrics.
     fn register_metrics(&self, _registry: &mut corten_base::admin::Registry) {}
+    /// The latest measurement of each claim that `pod` has mounted. It asks no driver and no server.
+    fn claim_usage(&self, _pod: &Pod) -> Vec<ClaimUsage> {
+        Vec::new()
+    }
+}
+
+/// How full the volume of a PersistentVolumeClaim is.
+#[derive(Clone, Debug)]
+pub struct ClaimUsage {
+    /// The volume's name in the pod.
+    pub volume: String,
+    pub claim: String,
+    pub bytes: Option<Fill>,
+    pub inodes: Option<Fill>,
+}
+
+/// The size of a file system in one unit, and how much of it is used and free.
+#[derive(Clone, Copy, Debug)]
+pub struct Fill {
+    pub total: i64,
+    pub used: i64,
+    /// What an ordinary user may still take. A file system may keep more than that in reserve.
+    pub available: i64,
 }
 
 // ---------------------------------------------------------------- streams (for the HTTP server)

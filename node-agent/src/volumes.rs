@@ -354,6 +354,13 @@ impl VolumeService for Volumes {
         }
     }
 
+    fn claim_usage(&self, pod: &Pod) -> Vec<crate::traits::ClaimUsage> {
+        self.storage
+            .iter()
+            .flat_map(|it| it.claim_usage(pod))
+            .collect()
+    }
+
     fn register_metrics(&self, registry: &mut corten_base::admin::Registry) {
         if let Some(storage) = &self.storage {
             storage.register_metrics(registry);

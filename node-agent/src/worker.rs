@@ -10,6 +10,7 @@ mod env_files;
 mod exit;
 mod file_systems;
 mod gvisor;
+pub mod host_ips;
 mod image_volumes;
 mod inputs;
 mod layout;
@@ -242,7 +243,8 @@ fn spawn(
         let now = shared.context.now();
         let phase = corten_api::rules::pod::phase(&pod);
         let pending_since = (phase == PodPhase::Pending).then_some(now.mono);
-        let mut machine = PodMachine::new(pod, shared.context.host_ips.clone(), now);
+        let host_ips = shared.context.host_ips.of(&pod);
+        let mut machine = PodMachine::new(pod, host_ips, now);
         machine.recursive_read_only = shared.context.host.recursive_read_only;
         machine.resume_termination(resumed);
         adopt::adopt(&shared, &mut machine).await;
@@ -274,6 +276,7 @@ impl Worker {
     async fn run(mut self, mut event: Event) {
         let mut refresh = tokio::time::interval(REFRESH);
         refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut host_ips = self.shared.context.host_ips.clone();
         loop {
             let now = self.shared.context.now();
             match &event {
@@ -316,10 +319,14 @@ impl Worker {
                 .map(|at| at.saturating_sub(now.mono));
             event = tokio::select! {
                 biased;
-                // Each arm is cancel-safe: a receive, watches of a task and of devices, and two timers.
+                // Each arm is cancel-safe: a receive, watches of a task, of devices and of addresses, and two timers.
                 Some(event) = self.events.recv() => event,
                 () = self.publisher.progress() => Event::Tick,
                 () = PodHealth::changed(self.device_health.as_mut()) => Event::Tick,
+                () = host_ips.changed() => {
+                    self.machine.host_ips = host_ips.of(&self.machine.pod);
+                    Event::Tick
+                }
                 () = sleep_for(wake) => Event::Tick,
                 _ = refresh.tick() => {
                     if self.machine.stop.is_none() {

@@ -13,9 +13,12 @@ pub const TAINT_UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitia
 pub const TAINT_SHUTDOWN: &str = "node.cloudprovider.kubernetes.io/shutdown";
 /// The taint of a node whose machine the cluster autoscaler is about to delete.
 pub const TAINT_TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
-/// The annotation in which a node on a cloud names its own addresses, one for each IP family. The cloud controller manager
-/// initializes the node only if the cloud lists these addresses for its machine.
+/// The annotation in which a node on a cloud names the addresses that its administrator has chosen, one for each IP family.
+/// The cloud controller manager initializes the node only if the cloud lists them, and then drops others of their type.
 pub const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
+/// The annotation in which every node on a cloud names the addresses that its host uses towards other hosts, in the format
+/// of [`PROVIDED_NODE_IP`]. The cloud controller manager does not read it.
+pub const HOST_IPS: &str = "corten.dev/host-ips";
 
 /// The cloud's name for the node's machine, if the Node has one.
 pub fn provider_id(node: &Node) -> Option<&str> {
@@ -26,6 +29,16 @@ pub fn provider_id(node: &Node) -> Option<&str> {
 /// The addresses in the node's annotation [`PROVIDED_NODE_IP`]. `None` if the annotation is absent or malformed.
 pub fn provided_ips(node: &Node) -> Option<PerFamily<IpAddr>> {
     node.metadata.annotation(PROVIDED_NODE_IP)?.parse().ok()
+}
+
+/// The addresses that a node on a cloud uses towards other hosts. `None` for a node that names none.
+pub fn host_ips(node: &Node) -> Option<PerFamily<IpAddr>> {
+    // A kubelet that has registered by itself has only upstream's annotation.
+    let own = node
+        .metadata
+        .annotation(HOST_IPS)
+        .and_then(|it| it.parse().ok());
+    own.or_else(|| provided_ips(node))
 }
 
 /// Whether the node has a taint with this key, of any effect.

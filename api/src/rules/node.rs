@@ -32,7 +32,7 @@ pub fn is_ready(node: &Node) -> bool {
 /// them in an annotation, because the cloud may list them as external, or after other addresses. For any other node they
 /// are the addresses of type InternalIP.
 pub fn host_addresses(node: &Node) -> Vec<IpAddr> {
-    if let Some(provided) = super::cloud::provided_ips(node) {
+    if let Some(provided) = super::cloud::host_ips(node) {
         return provided.to_vec();
     }
     let all = (node.status.iter()).flat_map(|status| status.addresses.iter().flatten());

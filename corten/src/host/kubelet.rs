@@ -66,7 +66,13 @@ pub(crate) fn write_files(installation: &Installation) -> Result<PathBuf> {
         "systemReserved": {"cpu": format!("{}m", agent.reserved_cpu_milli), "memory": agent.reserved_memory_bytes.to_string()},
     });
     write_public(&dir.join("config.yaml"), &format!("{config:#}\n"))?;
-    let ips: Vec<_> = agent.node_ips.iter().map(ToString::to_string).collect();
+    let ips: Vec<_> = match agent.node_ips.first() {
+        // With the unspecified address, the kubelet detects its own and leaves the last word to the cloud.
+        Some(ip) if agent.are_node_ips_detected => {
+            vec![if ip.is_ipv4() { "0.0.0.0" } else { "::" }.to_owned()]
+        }
+        _ => agent.node_ips.iter().map(ToString::to_string).collect(),
+    };
     let mut more = String::new();
     if !agent.cloud_provider.is_none() {
         more.push_str(" --cloud-provider=external");

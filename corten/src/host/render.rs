@@ -232,6 +232,7 @@ fn keys_of_one_host(role: Role) -> &'static [&'static str] {
         Role::NodeAgent => &[
             "node_name",
             "node_ips",
+            "are_node_ips_detected",
             "node_external_ips",
             "provider_id",
             "data_dir",
@@ -320,8 +321,10 @@ fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_no
         (0, 0)
     };
     let of_cluster = installation.cluster.cloud_provider;
+    let cloud_provider = installation.host.cloud_provider.unwrap_or(of_cluster);
     corten_node_agent::Config {
-        cloud_provider: installation.host.cloud_provider.unwrap_or(of_cluster),
+        cloud_provider,
+        are_node_ips_detected: installation.host.is_ip_detected && !cloud_provider.is_none(),
         provider_id: installation.host.provider_id.clone().unwrap_or_default(),
         node_external_ips: installation.host.external_ips.clone(),
         // The networks of most clouds drop packets from addresses that they do not know, even within one subnet. All nodes

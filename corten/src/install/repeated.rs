@@ -18,7 +18,10 @@ impl HostOptions {
                  Another name needs `corten reset` first, which deletes this host's data"
             );
         }
-        if let Some(given) = self.node_ip.filter(|given| !given.contains(ip)) {
+        if let Some(given) = self
+            .node_ip
+            .filter(|given| !given.contains(ip) && !crate::host::is_detected(Some(*given)))
+        {
             let given = Vec::from_iter(given.iter().map(ToString::to_string)).join(",");
             let remedy = match host.stage {
                 Stage::Installed => format!(
@@ -36,6 +39,27 @@ impl HostOptions {
             progress("ignored", &message);
         }
         Ok(())
+    }
+
+    /// What `--node-ip` asks for beyond the address that `host` has, each with the way to get that.
+    fn addresses_without_effect(&self, host: &HostConfig) -> Vec<(&'static str, String)> {
+        let mut found = Vec::new();
+        if self.node_ip.is_some() && crate::host::is_detected(self.node_ip) && !host.is_ip_detected
+        {
+            let remedy = "to let a cloud choose the Node's addresses, set are_node_ips_detected = true in \
+                          /etc/corten/roles/node-agent.toml";
+            found.push(("--node-ip", remedy.to_owned()));
+        }
+        let given = self.node_ip.iter().flat_map(|given| given.iter());
+        for ip in given
+            .filter(|ip| !ip.is_unspecified() && **ip != host.ip && Some(**ip) != host.secondary_ip)
+        {
+            let remedy = format!(
+                "set secondary_ip = \"{ip}\" in /etc/corten/host.toml (see docs/guides/dual-stack.md)"
+            );
+            found.push(("the second address of --node-ip", remedy));
+        }
+        found
     }
 
     /// The flags that ask for something else than `host` has, each with the way to get that.
@@ -92,13 +116,7 @@ impl HostOptions {
                 in_role_file("node_external_ips", &list),
             ));
         }
-        let given = self.node_ip.iter().flat_map(|given| given.iter());
-        for ip in given.filter(|ip| **ip != host.ip && Some(**ip) != host.secondary_ip) {
-            let remedy = format!(
-                "set secondary_ip = \"{ip}\" in /etc/corten/host.toml (see docs/guides/dual-stack.md)"
-            );
-            found.push(("the second address of --node-ip", remedy));
-        }
+        found.extend(self.addresses_without_effect(host));
         if self.run_roles && host.manager == Manager::Systemd {
             found.push((
                 "--run-roles",

@@ -48,7 +48,7 @@ pub async fn run(
         let host = &installation.host;
         let mut given = options.node_ip.iter().flat_map(|given| given.iter());
         ensure!(
-            given.all(|ip| *ip == host.ip || Some(*ip) == host.secondary_ip),
+            given.all(|ip| ip.is_unspecified() || *ip == host.ip || Some(*ip) == host.secondary_ip),
             "--node-ip has no effect while this machine has {name}'s address {}; take that address off it first",
             host.ip
         );
@@ -75,7 +75,7 @@ pub async fn run(
     host.generation = None;
     host.superseded = None;
     if let Some(given) = options.node_ip.and(addresses) {
-        host.is_ip_detected = false;
+        host.is_ip_detected = crate::host::is_detected(options.node_ip);
         host.secondary_ip = given.secondary();
     }
     if ip == host.ip {

@@ -167,9 +167,6 @@ fn wait_for_controller(cluster: &Cluster, _: &Cloud) -> Result<()> {
 
 fn initialize(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
     cloud.start("h1", &[("InternalIP", &ip(cluster, "h1"))])?;
-    for host in WORKERS {
-        cloud.start(host, &[("ExternalIP", "203.0.113.99")])?;
-    }
     let manifest = CONTROLLER
         .replace("DIRECTORY", &cloud.dir.display().to_string())
         .replace("ARGUMENTS", &json!(FLAGS).to_string());
@@ -177,7 +174,7 @@ fn initialize(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
     ensure!(initialized(cluster, "h1")?["spec"]["providerID"] == "fake://h1");
     let expected = [
         "has not initialized h3",
-        &ip(cluster, "h3"),
+        "the provider ID fake://h3",
         "logs fake-cloud-controller-manager",
     ];
     eventually("the cause", || has(&why(cluster, "node/h3")?, &expected))?;
@@ -199,11 +196,37 @@ fn initialize(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
 }
 
 fn change_addresses(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
+    // The workers have joined without `--node-ip`, so the cloud's InternalIP becomes that of their pods' host.
+    for host in WORKERS {
+        cloud.start(
+            host,
+            &[
+                ("ExternalIP", &ip(cluster, host)),
+                ("InternalIP", "10.99.0.1"),
+            ],
+        )?;
+    }
+    for pod in ["on-h2", "on-h3"] {
+        eventually(pod, || {
+            // The kubelet writes the new address only with the pod's next status.
+            cluster.kubectl(&[
+                "annotate",
+                "--overwrite",
+                "pod",
+                pod,
+                &format!("at={}", jiff::Timestamp::now()),
+            ])?;
+            has(
+                &cluster.field("pod", pod, "/status/hostIP")?,
+                &["10.99.0.1"],
+            )
+        })?;
+    }
     for (host, external) in WORKERS.into_iter().zip(["203.0.113.2", "203.0.113.3"]) {
         let name = format!("{host}.internal.example");
         let addresses = [
+            ("InternalIP", &*ip(cluster, host)),
             ("InternalIP", "10.99.0.1"),
-            ("InternalIP", &ip(cluster, host)),
             ("ExternalIP", external),
             ("InternalDNS", &name),
         ];
@@ -212,6 +235,7 @@ fn change_addresses(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
         serves_as(cluster, host, &name)?;
     }
     alike(cluster, "internal.example")?;
+    alike(cluster, "10.99.0.1")?;
     pods_reach_each_other(cluster)
 }
 
@@ -304,7 +328,7 @@ fn move_host(cluster: &Cluster, cloud: &Cloud) -> Result<()> {
     shows(
         cluster,
         "h3",
-        "/metadata/annotations/alpha.kubernetes.io~1provided-node-ip",
+        "/metadata/annotations/corten.dev~1host-ips",
         &address,
     )?;
     cloud.start("h3", &[("InternalIP", &address)])?;

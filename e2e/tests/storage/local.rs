@@ -73,6 +73,15 @@ fn sizes_are_real(cluster: &Cluster) -> Result<()> {
     )?;
     let metrics = cluster.curl("h1", "http://127.0.0.1:10248/metrics")?;
     ensure!(metrics.contains(r#"kubelet_volume_stats_capacity_bytes{namespace="default",persistentvolumeclaim="raw"} 16777216"#), "{metrics}");
+    let summary = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/h1/proxy/stats/summary"])?;
+    let summary: serde_json::Value = serde_json::from_str(&summary)?;
+    let pods = summary["pods"].as_array().into_iter().flatten();
+    let mut volumes = pods.flat_map(|pod| pod["volume"].as_array().into_iter().flatten());
+    let raw = volumes.find(|volume| volume["pvcRef"]["name"] == "raw");
+    ensure!(
+        raw.is_some_and(|volume| volume["capacityBytes"] == 16 << 20),
+        "{summary}"
+    );
 
     step("they grow");
     grow(cluster, "files", "1Gi")?;

@@ -155,7 +155,7 @@ impl PodAccess for Access {
         let turn = Arc::clone(&self.readers).acquire_owned().await;
         let read = move || {
             let _turn = turn;
-            usage::read(
+            let mut usage = usage::read(
                 &context.node_name,
                 &context.paths,
                 &context.cgroups,
@@ -163,7 +163,15 @@ impl PodAccess for Access {
                 &disks.by_uid,
                 &pods,
                 extra,
-            )
+            );
+            for pod in usage.pods.iter_mut().filter(|_| extra == Extra::Disk) {
+                let view = pods.iter().find(|it| it.pod_ref.uid == pod.pod_ref.uid);
+                pod.claims.extend(
+                    view.iter()
+                        .flat_map(|it| context.volumes.claim_usage(&it.pod)),
+                );
+            }
+            usage
         };
         let work = tokio::task::spawn_blocking(read);
         work.await.unwrap_or_default()

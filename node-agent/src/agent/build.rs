@@ -23,7 +23,7 @@ use corten_client::cache::{Cache, CacheOptions};
 use corten_client::events::Recorder;
 use corten_client::options::ListOptions;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
 use super::Agent;
@@ -48,6 +48,7 @@ use crate::server::{AgentServer, Scrapers};
 use crate::stats::metrics::certificates::Certificates;
 use crate::traits::{ImageService, PodNetwork, VolumeService};
 use crate::worker::context::NodeContext;
+use crate::worker::host_ips::HostIps;
 
 /// Why an agent cannot be built. Each cause needs operator action.
 #[derive(Debug, thiserror::Error)]
@@ -115,9 +116,9 @@ impl Agent {
                 }
             };
             let apparmor = real_network && host::apparmor::load_default().await;
-            let (context, capacity) =
-                context(&config, &name, &addresses, &services, api, apparmor)?;
             let (seen, node) = watch::channel(None);
+            let host_ips = host_ips(&config, &addresses, &node, &caches);
+            let (context, capacity) = context(&config, &name, host_ips, &services, api, apparmor)?;
             let registration = Registration::new(&config, &addresses)
                 .map_err(|error| setting("registering the node")(&error))?;
             let runtimes = config.resolved_runtimes();
@@ -207,7 +208,7 @@ async fn servers(
         server: config.tls_cert.clone(),
     };
     admin.with_registry(|registry| registry.register_collector(Box::new(certificates)));
-    let tls = tls(config, &context.node_name, &context.host_ips)?;
+    let tls = tls(config, &context.node_name, &addresses(config))?;
     let server = AgentServer::bind(config.listen, tls, access.clone(), admin.clone())
         .await
         .map_err(|error| BuildError::Listen(config.listen, error))?
@@ -269,6 +270,21 @@ pub(super) fn addresses(config: &Config) -> Vec<IpAddr> {
     } else {
         config.node_ips.clone()
     }
+}
+
+/// The addresses that pods see. On a cloud, a task lets them follow the `node` until `stop`.
+fn host_ips(
+    config: &Config,
+    own: &[IpAddr],
+    node: &watch::Receiver<Option<Arc<Node>>>,
+    stop: &Shutdown,
+) -> HostIps {
+    if config.cloud_provider.is_none() {
+        return HostIps::fixed(own.to_vec());
+    }
+    let (host_ips, follow) = HostIps::following(own.to_vec(), node.clone());
+    spawn_until("host-ips", stop, follow);
+    host_ips
 }
 
 fn evictor(
@@ -347,7 +363,7 @@ type Built = (Arc<NodeContext>, Capacity);
 fn context(
     config: &Config,
     name: &str,
-    addresses: &[IpAddr],
+    host_ips: HostIps,
     services: &Services,
     api: Arc<ClusterApi>,
     apparmor_default: bool,
@@ -366,7 +382,7 @@ fn context(
     let allocatable = host::allocatable(&capacity, reserved);
     let context = NodeContext {
         node_name: name.to_owned(),
-        host_ips: addresses.to_vec(),
+        host_ips,
         paths: Paths {
             data_dir: config.data_dir.clone(),
             run_dir: config.run_dir.clone(),

@@ -9,16 +9,17 @@ use corten_base::ticks;
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::events::Recorder;
-use corten_client::options::ListOptions;
+use corten_client::options::{ListOptions, Patch};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
-use super::build::{BuildError, built_in};
+use super::build::{BuildError, addresses, built_in};
 use crate::config::Config;
 use crate::host::mounts::ignore_absent;
 use crate::network::cni::OWN_CONFIG;
 use crate::network::{BridgeNetwork, NetworkConfig};
+use crate::node::Registration;
 use crate::supervisor::record::{read_json, write_atomic};
 use crate::traits::{NetworkError, PodNetwork};
 
@@ -49,10 +50,22 @@ pub async fn run_network(
     let network = built_in::start(&config, &name, namespaces, &client, &recorder, &stop).await?;
     let own = ListOptions::default().fields(&format!("metadata.name={name}"));
     let nodes = Cache::<Node>::start(&client, CacheOptions::all().select(own), &stop);
+    let registration =
+        Registration::new(&config, &addresses(&config)).map_err(|cause| BuildError::Setting {
+            what: "registering the node",
+            cause,
+        })?;
     let mut configured = Vec::new();
     while !stop.is_triggered() {
-        let cidrs = nodes
-            .get("", &name)
+        let node = nodes.get("", &name);
+        if let Some(patch) = node.as_ref().and_then(|it| registration.host_ips_patch(it))
+            && let Err(error) = client
+                .patch::<Node>("", &name, &Patch::Strategic(patch))
+                .await
+        {
+            tracing::warn!(%error, "the host's addresses were not written to its Node");
+        }
+        let cidrs = node
             .map(|it| corten_api::rules::ip::pod_cidrs(&it))
             .unwrap_or_default();
         report(configure(&config, &network, cidrs, &mut configured).await);

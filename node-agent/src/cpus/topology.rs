@@ -63,7 +63,7 @@ impl Topology {
         self.0.keys().copied().collect()
     }
 
-    /// Those of `cpus` that lie in one of these NUMA nodes.
+    /// The CPUs among `cpus` that lie in one of `numa_nodes`.
     pub fn in_numa_nodes(&self, cpus: &CpuSet, numa_nodes: &BTreeSet<u32>) -> CpuSet {
         let is_near = |cpu: &&u32| {
             let place = self.0.get(cpu);

@@ -1,12 +1,13 @@
 //! What a node says about itself when it registers: its labels, taints, addresses and provider ID. Does no I/O.
 //!
 //! Invariant: with an external cloud provider, the addresses in the Node's status belong to the cloud controller manager.
-//! The node only fills a list that is empty, and names its own addresses in an annotation.
+//! The node only fills a list that is empty, and names its own addresses in an annotation. A detected address is only a
+//! guess, so it does not restrict the cloud's choice.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use corten_api::rules::cloud::{PROVIDED_NODE_IP, TAINT_UNINITIALIZED};
+use corten_api::rules::cloud::{HOST_IPS, PROVIDED_NODE_IP, TAINT_UNINITIALIZED};
 use corten_api::rules::ip::is_routable;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
@@ -34,6 +35,7 @@ pub struct Registration {
     labels: BTreeMap<String, String>,
     taints: Vec<Taint>,
     ips: Vec<IpAddr>,
+    are_ips_detected: bool,
     external_ips: Vec<IpAddr>,
     provider_id: Option<String>,
     cloud: CloudProvider,
@@ -67,6 +69,7 @@ impl Registration {
             labels: config.node_labels.clone(),
             taints,
             ips: ips.to_vec(),
+            are_ips_detected: config.are_node_ips_detected || config.node_ips.is_empty(),
             external_ips: config.node_external_ips.clone(),
             provider_id,
             cloud: config.cloud_provider,
@@ -76,7 +79,12 @@ impl Registration {
     /// The Node to create. Its status has only the addresses.
     pub fn node(&self) -> Node {
         let mut annotations = BTreeMap::from([(CONTROLLER_ATTACHES.to_owned(), "true".to_owned())]);
-        annotations.extend((self.provided_ips()).map(|ips| (PROVIDED_NODE_IP.to_owned(), ips)));
+        for (key, ips) in [
+            (HOST_IPS, self.host_ips()),
+            (PROVIDED_NODE_IP, self.provided_ips()),
+        ] {
+            annotations.extend(ips.map(|ips| (key.to_owned(), ips)));
+        }
         Node {
             metadata: ObjectMeta {
                 name: Some(self.name.clone()),
@@ -99,13 +107,19 @@ impl Registration {
     /// The merge patch that brings the `existing` Node up to date with the settings. It leaves the taints alone, and also
     /// a provider ID that is already set, because a node may change neither.
     pub fn patch(&self, existing: &Node) -> Value {
-        let annotations =
-            json!({CONTROLLER_ATTACHES: "true", PROVIDED_NODE_IP: self.provided_ips()});
+        let annotations = json!({CONTROLLER_ATTACHES: "true", HOST_IPS: self.host_ips(), PROVIDED_NODE_IP: self.provided_ips()});
         let mut patch = json!({"metadata": {"labels": self.labels(), "annotations": annotations}});
         if let (Some(id), None) = (&self.provider_id, cloud::provider_id(existing)) {
             patch["spec"] = json!({"providerID": id});
         }
         patch
+    }
+
+    /// The merge patch that names the host's addresses on a Node which a kubelet has registered. `None` if `node` has them.
+    pub fn host_ips_patch(&self, node: &Node) -> Option<Value> {
+        let wanted = self.host_ips();
+        let differs = node.metadata.annotation(HOST_IPS) != wanted.as_deref();
+        differs.then(|| json!({"metadata": {"annotations": {HOST_IPS: wanted}}}))
     }
 
     /// The addresses to write into a Node's status that is now `shown`. `None` if they are the cloud's.
@@ -157,8 +171,13 @@ impl Registration {
         labels
     }
 
-    /// The value of the annotation [`PROVIDED_NODE_IP`]. `None` without a cloud provider.
+    /// The value of the annotation [`PROVIDED_NODE_IP`]. `None` without a cloud provider, and for detected addresses.
     fn provided_ips(&self) -> Option<String> {
+        self.host_ips().filter(|_| !self.are_ips_detected)
+    }
+
+    /// The value of the annotation [`HOST_IPS`]. `None` without a cloud provider.
+    fn host_ips(&self) -> Option<String> {
         let ips = Vec::from_iter(self.ips.iter().map(ToString::to_string));
         (self.cloud == CloudProvider::External).then(|| ips.join(","))
     }
@@ -266,12 +285,20 @@ mod tests {
                 json!(node.spec)["taints"],
                 json!([{"key": TAINT_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}])
             );
-            let provided = node.metadata.annotation(PROVIDED_NODE_IP);
-            assert_eq!(provided, Some("10.0.0.2,fd00::2"));
+            assert_eq!(node.metadata.annotation(HOST_IPS), Some("10.0.0.2,fd00::2"));
         }
         let patch = registration(json!({})).unwrap().patch(&Node::default());
         let removal = patch["metadata"]["annotations"].get(PROVIDED_NODE_IP);
         assert_eq!(removal, Some(&Value::Null));
+    }
+
+    #[test]
+    fn only_addresses_that_were_given_restrict_the_cloud() {
+        for (is_detected, provided) in [(false, Some("10.0.0.2,fd00::2")), (true, None)] {
+            let settings = json!({"cloud_provider": "external", "node_ips": ["10.0.0.2"], "are_node_ips_detected": is_detected});
+            let node = registration(settings).unwrap().node();
+            assert_eq!(node.metadata.annotation(PROVIDED_NODE_IP), provided);
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::host::pressure::Availability;
 use crate::stats::disk::DiskUsage;
 use crate::stats::usage::{CgroupUsage, NodeUsage, PodUsage, Traffic};
+use crate::traits::ClaimUsage;
 
 /// The classic Prometheus text format, the only one that most consumers support.
 pub(super) const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -188,10 +189,32 @@ fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(DiskUsage) -> Value) -> Value 
             volume["name"] = json!(name);
             volume
         });
-        all.insert("volume".to_owned(), volumes.collect());
+        let claims = pod
+            .claims
+            .iter()
+            .map(|it| of_claim(it, &pod.pod_ref.namespace, at));
+        all.insert("volume".to_owned(), volumes.chain(claims).collect());
         all.insert("ephemeral-storage".to_owned(), disk(files.total()));
     }
     Value::Object(all)
+}
+
+fn of_claim(usage: &ClaimUsage, namespace: &str, at: &str) -> Value {
+    let mut volume = json!({"time": at, "name": usage.volume, "pvcRef": {"name": usage.claim, "namespace": namespace}});
+    for (fill, [total, used, available]) in [
+        (
+            usage.bytes,
+            ["capacityBytes", "usedBytes", "availableBytes"],
+        ),
+        (usage.inodes, ["inodes", "inodesUsed", "inodesFree"]),
+    ] {
+        if let Some(fill) = fill {
+            volume[total] = json!(fill.total);
+            volume[used] = json!(fill.used);
+            volume[available] = json!(fill.available);
+        }
+    }
+    volume
 }
 
 fn of_group(used: &CgroupUsage, at: &str) -> Map<String, Value> {
@@ -253,6 +276,7 @@ mod tests {
                 ..ContainerUsage::default()
             }],
             traffic: None,
+            claims: Vec::new(),
             disk: Some(PodDisk::default().into()),
         };
         NodeUsage {

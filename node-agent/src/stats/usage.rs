@@ -20,7 +20,7 @@ use crate::host;
 use crate::host::pressure::Availability;
 use crate::paths::Paths;
 use crate::supervisor::text;
-use crate::traits::{PodRef, PodView};
+use crate::traits::{ClaimUsage, PodRef, PodView};
 
 /// The CPU and memory usage of one cgroup.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,6 +68,8 @@ pub struct PodUsage {
     /// The traffic counters of the pod's `eth0`. `None` for pods on the host's network.
     pub traffic: Option<Traffic>,
     pub disk: Option<Arc<PodDisk>>,
+    /// The usage of the pod's claims. Empty unless disks were asked for.
+    pub claims: Vec<ClaimUsage>,
 }
 
 /// The resource usage of the node and its pods at one moment.
@@ -171,6 +173,7 @@ pub fn read(
         let started = status.and_then(|status| status.start_time.as_ref());
         (!containers.is_empty()).then(|| PodUsage {
             pod_ref: view.pod_ref.clone(),
+            claims: Vec::new(),
             started_at: started.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
             used: used(&group),
             containers,

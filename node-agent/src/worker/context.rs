@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use corten_api::rules::node_admission::Capacity;
 use corten_api::rules::sysctls::Allowed;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
+use super::host_ips::HostIps;
 use crate::cgroup::Cgroups;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::sandbox::DnsSettings;
@@ -29,7 +31,7 @@ use crate::traits::{ImageService, ObjectSource, PodApi, PodNetwork, VolumeServic
 /// The settings and services of this node that all pod workers share.
 pub struct NodeContext {
     pub node_name: String,
-    pub host_ips: Vec<IpAddr>,
+    pub host_ips: HostIps,
     pub paths: Paths,
     pub pod_pids_limit: Option<i64>,
     /// The path of the supervisor binary. It is also run as the pause process that holds a pod's shared PID namespace.
@@ -80,10 +82,10 @@ impl NodeContext {
     }
 
     /// The node and address values for the downward API.
-    pub fn pod_facts(&self, pod_ips: Vec<IpAddr>) -> PodFacts {
+    pub fn pod_facts(&self, pod: &Pod, pod_ips: Vec<IpAddr>) -> PodFacts {
         PodFacts {
             node_name: self.node_name.clone(),
-            host_ips: self.host_ips.clone(),
+            host_ips: self.host_ips.of(pod),
             pod_ips,
             allocatable: self.allocatable.clone(),
         }

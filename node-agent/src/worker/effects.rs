@@ -110,11 +110,11 @@ fn volume_request(shared: &Shared, mut pod: Arc<Pod>, pod_ips: PodIps) -> Volume
         volumes.retain(|volume| !unused.contains(&volume.name));
     }
     VolumeRequest {
+        host_ips: shared.context.host_ips.of(&pod),
         pod,
         pod_ref: shared.pod_ref.clone(),
         pod_dir: shared.pod_dir(),
         pod_ips,
-        host_ips: shared.context.host_ips.clone(),
         node_name: shared.context.node_name.clone(),
         node_allocatable: shared.context.allocatable.clone(),
         stopping: shared.stopping.clone(),

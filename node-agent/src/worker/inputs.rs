@@ -259,12 +259,12 @@ async fn environment(
     }
     let host_network = request.pod.spec.as_ref().and_then(|s| s.host_network) == Some(true);
     let pod_ips = if host_network {
-        context.host_ips.clone()
+        context.host_ips.of(&request.pod)
     } else {
         request.ips.clone()
     };
     let sources = env_sources(shared, request).await?;
-    let facts = context.pod_facts(pod_ips);
+    let facts = context.pod_facts(&request.pod, pod_ips);
     in_turn(shared, request, move |shared, request| {
         let volumes = shared.volumes.lock().clone();
         let mut files = EnvFiles::new();

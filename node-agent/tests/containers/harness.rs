@@ -111,7 +111,9 @@ impl Node {
         let api = Arc::new(MemoryApi::default());
         let context = NodeContext {
             node_name: "test".to_owned(),
-            host_ips: vec![[192, 0, 2, 1].into()],
+            host_ips: corten_node_agent::worker::host_ips::HostIps::fixed(vec![
+                [192, 0, 2, 1].into(),
+            ]),
             paths: Paths {
                 data_dir: dir.join("data"),
                 run_dir: dir.join("run"),

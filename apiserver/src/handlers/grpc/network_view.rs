@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use corten_api::meta;
-use corten_api::rules::cloud::PROVIDED_NODE_IP;
+use corten_api::rules::cloud::{HOST_IPS, PROVIDED_NODE_IP};
 use corten_api::rules::ingress::{NODE_LABEL, PORTS_ANNOTATION};
 use corten_api::rules::keys::MIRROR_POD;
 use corten_api::rules::network_policy::POD_SUBRESOURCE;
@@ -47,7 +47,10 @@ static NODE: LazyLock<Mask> = LazyLock::new(|| {
         "metadata": {
             "name": true, "uid": true, "creationTimestamp": true,
             "labels": {NODE_LABEL: true, CONTROL_PLANE: true},
-            "annotations": {PROVIDED_NODE_IP: true, PORTS_ANNOTATION: true, WIREGUARD_ANNOTATION: true, ROTATE_ANNOTATION: true},
+            "annotations": {
+                HOST_IPS: true, PROVIDED_NODE_IP: true, PORTS_ANNOTATION: true,
+                WIREGUARD_ANNOTATION: true, ROTATE_ANNOTATION: true,
+            },
         },
         "spec": {"podCIDR": true, "podCIDRs": true},
         "status": {"addresses": true, "conditions": {"type": true, "status": true}},

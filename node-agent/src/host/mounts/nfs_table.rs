@@ -16,7 +16,7 @@ use super::{Mount, TABLE};
 /// The copy that all pods share. The mounts belong to the process, so this does too.
 static SHARED: Mutex<Option<NfsTable>> = Mutex::new(None);
 
-/// Those of `paths` that lie on an NFS mount, each with the source of that mount, such as `nas:/media`. Symbolic links
+/// The `paths` that lie on an NFS mount, each with the source of that mount, such as `nas:/media`. Symbolic links
 /// are resolved only in `own_dir`, a directory of the agent, because resolving any other path may hang.
 pub(crate) fn shares(paths: Vec<PathBuf>, own_dir: &Path) -> Vec<(PathBuf, String)> {
     let real_dir = own_dir.canonicalize().unwrap_or_else(|_| own_dir.into());

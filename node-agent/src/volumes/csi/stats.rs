@@ -1,5 +1,5 @@
-//! The metrics `kubelet_volume_stats_*`. Drivers and NFS servers are asked when a pod's volumes are refreshed, never
-//! during a scrape.
+//! The usage of claims, for the metrics `kubelet_volume_stats_*` and for `/stats/summary`. Drivers and NFS servers are
+//! asked when a pod's volumes are refreshed, never during a scrape.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -7,12 +7,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::storage::pod_claims;
 use corten_base::admin::Registry;
 use corten_client::ObjectName;
 use corten_proto::plugins::csi::node_service_capability::rpc::Type as Capability;
 use corten_proto::plugins::csi::volume_usage::Unit;
 use corten_proto::plugins::csi::{NodeGetVolumeStatsRequest, VolumeUsage};
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -23,7 +25,7 @@ use rustix::fs::StatVfs;
 use super::records::{Record, VolumeDir};
 use super::{Storage, host_volume};
 use crate::host::mounts;
-use crate::traits::VolumeRequest;
+use crate::traits::{ClaimUsage, Fill, VolumeRequest};
 use crate::volumes::nfs;
 
 /// The time limit for a `NodeGetVolumeStats` call. It is short, because a slow answer would delay the start of the pod.
@@ -91,6 +93,29 @@ impl Stats {
 impl Storage {
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(self.stats.clone()));
+    }
+
+    pub(crate) fn claim_usage(&self, pod: &Pod) -> Vec<ClaimUsage> {
+        let samples = self.stats.0.lock();
+        let measured = pod_claims(pod).filter_map(|(volume, claim)| {
+            let name = ObjectName::new(pod.metadata.namespace(), &claim);
+            let (_, usage) = samples.values().find(|(other, _)| *other == name)?;
+            let fill = |unit| {
+                let found = usage.iter().find(|it| it.unit() == unit)?;
+                Some(Fill {
+                    total: found.total,
+                    used: found.used,
+                    available: found.available,
+                })
+            };
+            Some(ClaimUsage {
+                volume: volume.name.clone(),
+                claim: name.name.clone(),
+                bytes: fill(Unit::Bytes),
+                inodes: fill(Unit::Inodes),
+            })
+        });
+        measured.collect()
     }
 
     /// Asks a volume's CSI driver for its usage and stores the result for the metrics. A volume that cannot be measured
