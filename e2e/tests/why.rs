@@ -1,7 +1,8 @@
-//! `corten why` on real clusters: the broken examples, a lost node, missing rights and bad input.
+//! `corten why` on real clusters: the broken examples, Helm and operators, a lost node, missing rights and bad input.
 
 mod examples;
 mod limits;
+mod tools;
 
 use anyhow::Result;
 use corten_e2e::shell::{ROOT, Shell, start};

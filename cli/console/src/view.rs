@@ -189,7 +189,7 @@ fn finding(cluster: &Cluster<'_>, group: &Group) -> Markup {
     let health = match cause.severity {
         Severity::Problem => Health::Bad,
         Severity::Expected => Health::Waiting,
-        Severity::Past => Health::Idle,
+        Severity::Past | Severity::Silenced => Health::Idle,
     };
     let name = |object: &ObjectRef| {
         cluster.address_of(object).map_or_else(
@@ -203,7 +203,7 @@ fn finding(cluster: &Cluster<'_>, group: &Group) -> Markup {
         .and_then(|it| it.objects.first())
         .unwrap_or(&cause.object);
     html! { article class={ "card finding " (health.class()) } {
-        .row { h3 { @if cause.severity == Severity::Past { "Earlier: " } (printable(&cause.summary)) } (namespace_link(&namespace.namespace)) }
+        .row { h3 { @if cause.severity == Severity::Past { "Earlier: " } @if cause.severity == Severity::Silenced { "Silenced: " } (printable(&cause.summary)) } (namespace_link(&namespace.namespace)) }
         ol.chain { @for step in &group.chain { li {
             @if let Some(first) = step.objects.first() { (name(first)) }
             @if step.objects.len() > 1 { " and " (step.objects.len() - 1) " more" }
@@ -213,10 +213,14 @@ fn finding(cluster: &Cluster<'_>, group: &Group) -> Markup {
         @if !group.affects.is_empty() { p.muted { "It also affects " (name(&group.affects[0])) @if group.affects.len() > 1 { " and " (group.affects.len() - 1) " more" } "." } }
         @if let Some(change) = &group.change { .row.change {
             span { (printable(&change.summary)) }
-            @if let Some(address) = cluster.address_of(&change.object) {
+            @if let Some(line) = change.command.as_ref().filter(|_| change.is_by_manager) { (command(line)) }
+            @else if let Some(address) = cluster.address_of(&change.object).filter(|_| change.command.is_some()) {
                 a.button href={ (url("undo", &address)) @if let Some(revision) = change.revision { "?change=" (revision) } } { "Undo…" }
             }
         } }
-        @if let Some(next) = &cause.next { p { (printable(&next.advice)) } (command(&next.command)) }
+        @if let Some(next) = &cause.next {
+            p { (printable(&next.advice)) } (command(&next.command))
+            @if let Some(direct) = &next.direct { p.muted { (direct.warning) } (command(&direct.command)) }
+        }
     } }
 }

@@ -165,6 +165,19 @@ fn inactive(
     if reason == "ScalingDisabled" {
         return vec![workload::scaled_to_zero(target).into()];
     }
+    if reason == "AmbiguousSelector" {
+        let cause = Cause::new(
+            Reason::OverlappingAutoscalers,
+            object,
+            "another autoscaler has the same pods",
+        );
+        let command = format!(
+            "{} get horizontalpodautoscalers",
+            kubectl(&object.namespace)
+        );
+        let advice = "Keep one autoscaler with all the metrics, or give the workloads selectors that differ.";
+        return vec![cause.evidence(message).inspect(advice, command).into()];
+    }
     if let Some(workload) = Workload::get(snapshot, target) {
         if let Some(cause) = missing_request(snapshot, &workload, message) {
             return vec![cause.into()];

@@ -4,17 +4,35 @@
 use corten_api::history::{Change, Field, Operation, Segment};
 use serde::Serialize;
 
-use crate::discovery::Kinds;
-use crate::finding::ObjectRef;
-use crate::program::program;
+use crate::finding::{ObjectRef, command_about};
+use crate::manager::Manager;
 use crate::reason::Reason;
+use crate::release::Release;
 use crate::scheduling::LACKS_ROOM;
+use crate::silence::IGNORE;
 use crate::snapshot::Snapshot;
-use crate::text::{age, quote};
+use crate::text::age;
 
 /// The kinds whose change history is not consulted. Controllers or the node itself write these objects, so their
 /// history shows no user's change.
 const WITHOUT_HISTORY: [&str; 3] = ["Pod", "ReplicaSet", "Node"];
+/// The kinds whose creation can break what has worked before.
+const RESTRICTIONS: [&str; 6] = [
+    "LimitRange",
+    "MutatingWebhookConfiguration",
+    "NetworkPolicy",
+    "PodDisruptionBudget",
+    "ResourceQuota",
+    "ValidatingWebhookConfiguration",
+];
+/// The reasons for which no change is blamed. The last change is what the user wants, or the finding lists the changes.
+const BLAMELESS: [Reason; 5] = [
+    Reason::CompetingWriters,
+    Reason::OutdatedPod,
+    Reason::ReleaseFailed,
+    Reason::ReleasePending,
+    Reason::StaleConfiguration,
+];
 /// The kinds of root cause that can only result from changing a few particular fields. Each entry pairs a group of
 /// reasons with field names. A change is blamed for one of those reasons only if the path of a changed field contains
 /// one of those names.
@@ -72,8 +90,12 @@ pub struct LastChange {
     /// change, which the command would otherwise revert.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The `corten undo` command that reverts the change.
-    pub command: String,
+    /// The command that reverts the change. `None` if there is none, or if the object's manager would make the change
+    /// again.
+    pub command: Option<String>,
+    /// Whether the tool that manages the object has made the change. `corten undo` is then the wrong way back.
+    #[serde(rename = "isByManager")]
+    pub is_by_manager: bool,
 }
 
 /// Finds the newest change that a user has made to one of `objects` and that could have led to a root cause with this
@@ -92,29 +114,57 @@ pub(crate) fn latest<'a>(
         age(change.metadata.creation_timestamp, snapshot.now()),
         change.user
     );
-    let what = match change.operation {
+    let mut summary = match change.operation {
+        Operation::Create => format!("{object} was created {when}"),
         Operation::Delete => format!("{object} was deleted {when}"),
-        _ => format!("{object} was changed {when}: {}", change.summary()),
+        Operation::Update => format!("{object} was changed {when}: {}", change.summary()),
     };
-    let namespace = if object.namespace.is_empty() {
-        String::new()
-    } else {
-        format!(" -n {}", quote(&object.namespace))
+    let manager = Manager::of(snapshot, object).filter(|it| it.has_made(&change));
+    let is_terminating = || {
+        snapshot
+            .quietly(|| snapshot.meta(object))
+            .is_some_and(|it| it.deletion_timestamp.is_some())
     };
-    let which = revision
-        .map(|it| format!(" --change {it}"))
-        .unwrap_or_default();
-    let command = format!(
-        "{} undo {}{namespace}{which}",
-        program(),
-        quote(&object.to_string())
-    );
+    let command = match &manager {
+        Some(Manager::Helm(release)) => snapshot.quietly(|| rollback(snapshot, release, &change)),
+        Some(_) => None,
+        None if change.operation == Operation::Create || is_terminating() => None,
+        None => {
+            let which = revision
+                .map(|it| format!(" --change {it}"))
+                .unwrap_or_default();
+            Some(command_about("undo", object) + &which)
+        }
+    };
+    if let Some(manager) = &manager {
+        summary.push_str(&format!(", through {manager}"));
+    }
     Some(LastChange {
         object: object.clone(),
-        summary: what,
+        summary,
         revision,
         command,
+        is_by_manager: manager.is_some(),
     })
+}
+
+/// The command that takes back the newest revision of `release`, if `change` was part of that revision. Going further
+/// back would also take back later upgrades.
+fn rollback(snapshot: &Snapshot, release: &Release, change: &Change) -> Option<String> {
+    let revisions = release.revisions(snapshot)?;
+    let (last, earlier) = revisions.split_first()?;
+    let began = last.secret.creation_timestamp.as_ref()?.0;
+    let (command, _) = release.rollback(earlier)?;
+    (began <= change.metadata.creation_timestamp).then_some(command)
+}
+
+impl std::fmt::Display for LastChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.command {
+            Some(command) => write!(f, "{} ({command})", self.summary),
+            None => f.write_str(&self.summary),
+        }
+    }
 }
 
 /// The recorded deletion of a missing object, with the command to undo it. `None` if the object's last change was not a
@@ -125,23 +175,14 @@ pub(crate) fn deletion(snapshot: &Snapshot, object: &ObjectRef) -> Option<LastCh
 }
 
 /// Returns the newest change of `object` that may have led to a cause with this `reason`, and whether it is the
-/// object's last change. `None` if there is no such change, or it cannot be undone.
+/// object's last change. `None` if there is no such change.
 fn of(snapshot: &Snapshot, reason: Option<Reason>, object: &ObjectRef) -> Option<(Change, bool)> {
-    if WITHOUT_HISTORY.contains(&object.kind.as_str()) || object.name.is_empty() {
+    if WITHOUT_HISTORY.contains(&object.kind.as_str())
+        || reason.is_some_and(|it| BLAMELESS.contains(&it))
+    {
         return None;
     }
-    let built_in = corten_api::kinds::registry()
-        .all()
-        .find(|it| it.group == object.group && it.kind == object.kind);
-    let resource = match built_in {
-        Some(kind) => corten_api::history::qualified(kind.group, kind.resource),
-        None => Kinds::of(snapshot)?
-            .iter()
-            .find(|it| it.resource.group == object.group && it.resource.kind == object.kind)?
-            .resource
-            .qualified(),
-    };
-    let changes = snapshot.changes(&resource, &object.namespace, &object.name)?;
+    let changes = snapshot.changes_of(object)?;
     let may_be_cause = |change: &Change| {
         change.operation != Operation::Update
             || change.omitted.is_some()
@@ -151,17 +192,17 @@ fn of(snapshot: &Snapshot, reason: Option<Reason>, object: &ObjectRef) -> Option
                 .any(|field| depends_on(reason, object, field))
     };
     let (later, change) = changes
-        .into_iter()
+        .iter()
         .filter(|it| !it.is_upkeep())
         .enumerate()
         .find(|(_, it)| may_be_cause(it))?;
     let is_last = later == 0;
-    let can_be_undone = match change.operation {
-        Operation::Create => false,
+    let is_suspect = match change.operation {
+        Operation::Create => RESTRICTIONS.contains(&object.kind.as_str()),
         Operation::Update => !change.is_by_undo(),
         Operation::Delete => is_last,
     };
-    can_be_undone.then_some((change, is_last))
+    is_suspect.then(|| (change.clone(), is_last))
 }
 
 fn depends_on(reason: Option<Reason>, object: &ObjectRef, field: &Field) -> bool {
@@ -181,6 +222,9 @@ fn depends_on(reason: Option<Reason>, object: &ObjectRef, field: &Field) -> bool
     }
     match keys[..] {
         ["spec", "replicas"] => is_among(&BY_REPLICAS) || is_among(&LACKS_ROOM),
+        // A restart only brings a fault to light.
+        [.., "annotations", "kubectl.kubernetes.io/restartedAt"] => false,
+        ["metadata", "annotations", IGNORE] => false,
         // A workload's own labels and annotations do not matter, because its pods get theirs from the pod template.
         ["metadata", "labels" | "annotations", ..] => {
             !matches!(object.group.as_str(), "apps" | "batch")

@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
 use crate::deletion;
-use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::finding::{Cause, Command, Finding, ObjectRef, under};
 use crate::reason::Reason;
 use crate::request::Resource;
 use crate::snapshot::{Lookup, Snapshot};
@@ -45,7 +45,7 @@ pub(crate) fn findings(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> Ve
 
 /// A command that recreates the claim with `value` in the spec field `field`. The command fails if the claim has been
 /// bound in the meantime, because it may then have data.
-fn recreate(claim: &ObjectRef, field: &str, value: Value) -> String {
+fn recreate(claim: &ObjectRef, field: &str, value: Value) -> Command {
     let is_pending = json!({"op": "test", "path": "/status/phase", "value": ClaimPhase::Pending});
     claim.recreate(
         &json!([is_pending, {"op": "add", "path": format!("/spec/{field}"), "value": value}]),

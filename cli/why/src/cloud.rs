@@ -165,7 +165,7 @@ pub(crate) fn switched_off(node: &Node) -> Option<Cause> {
     let taint = "node.kubernetes.io/out-of-service=true:NoExecute";
     cloud::has_taint(node, TAINT_SHUTDOWN).then(|| {
         Cause::new(Reason::NodeSwitchedOff, &object, summary).fix(
-            "Start the machine. If it is to stay off, release its pods and volumes.",
+            "Start the machine. If it is to stay off, release its pods and volumes, and remove this taint if it ever returns.",
             format!("{KUBECTL} taint node {} {taint}", quote_name(&object.name)),
         )
     })
@@ -180,7 +180,7 @@ pub(crate) fn no_load_balancer(snapshot: &Snapshot, service: &Service) -> Option
         return Some(cause.evidence(message).describe(&object));
     }
     let nodes = snapshot.list::<Node>("")?;
-    (nodes.iter()).find(|node| cloud::provided_ips(node).is_some())?;
+    (nodes.iter()).find(|node| cloud::host_ips(node).is_some())?;
     Controller::find(snapshot).absence()
 }
 

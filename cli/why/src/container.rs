@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use corten_api::rules::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Event};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::Value;
 
-use crate::finding::{Cause, FINDINGS_MAX, Finding, Output, under};
+use crate::finding::{Cause, Command, FINDINGS_MAX, Finding, Output, under};
 use crate::owner::{Case, containers};
 use crate::reason::Reason;
 use crate::request::PodCall;
@@ -24,6 +25,8 @@ pub(crate) use probe::start_seconds;
 pub(crate) const PULL_SECONDS: i64 = 900;
 /// A running container whose previous run ended within this many seconds may be reported as restarting repeatedly.
 const RESTARTING_SECONDS: i64 = 600;
+/// How many seconds a ready container must have run at least, before its earlier restarts count as over.
+const STABLE_SECONDS: i64 = 30;
 
 /// The container that is being diagnosed, with its spec, its status and the context of its pod.
 struct Subject<'a> {
@@ -146,7 +149,7 @@ impl Subject<'_> {
         let state = self.status.state.as_ref()?;
         let started = state.running.as_ref()?.started_at.as_ref();
         let restarts = last.is_some_and(|last| {
-            let is_repeated = self.status.restart_count > 1
+            let is_repeated = (self.status.restart_count > 1 && !self.has_outlasted(last, started))
                 || !self.status.ready
                 || or_empty(&last.reason) == exit::OOM_KILLED;
             is_repeated
@@ -182,12 +185,23 @@ impl Subject<'_> {
         }
     }
 
+    /// Whether the run that began at `started` has lasted so much longer than the `last` one that its fault seems gone.
+    fn has_outlasted(&self, last: &ContainerStateTerminated, started: Option<&Time>) -> bool {
+        let Some((began, ended)) = last.started_at.as_ref().zip(last.finished_at.as_ref()) else {
+            return false;
+        };
+        let seconds = (ended.0.as_second() - began.0.as_second())
+            .saturating_mul(3)
+            .max(STABLE_SECONDS);
+        started.is_some() && !self.case.snapshot.is_within(started, seconds)
+    }
+
     fn cause(&self, reason: Reason, summary: impl Into<String>) -> Cause {
         Cause::new(reason, &self.case.owner.object, summary)
     }
 
     /// A command that changes these fields of the container.
-    fn patch(&self, fields: Value) -> String {
+    fn patch(&self, fields: Value) -> Command {
         self.case
             .owner
             .patch_container(self.case.spec, self.spec, fields)
@@ -219,6 +233,7 @@ impl Subject<'_> {
     fn with_output(&self, mut cause: Cause, message: &str, previous: Option<bool>) -> Cause {
         cause.output = Some(Output {
             pod: self.case.object.clone(),
+            container: self.spec.name.clone(),
             secrets: config::secrets(self.case.spec),
             message: message.to_owned(),
             log: previous.map(|previous| PodCall::Log {

@@ -7,6 +7,7 @@ use corten_api::messages::pod_security::Denied;
 use corten_api::messages::quota::{Exceeded, Unspecified};
 use corten_api::messages::webhook::{CallFailed, Configuration, PolicyDenied, Rejection};
 use corten_api::quantity::Quantity;
+use corten_api::rules::{MetaExt, quantity};
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
 };
@@ -45,7 +46,7 @@ impl Refusal<'_> {
         ];
         let object = &self.owner.object;
         let cause = rules.iter().find_map(|rule| rule(self));
-        let cause = cause.unwrap_or_else(|| {
+        let mut cause = cause.unwrap_or_else(|| {
             Cause::new(
                 Reason::PodsRefused,
                 object,
@@ -53,6 +54,10 @@ impl Refusal<'_> {
             )
             .describe(object)
         });
+        // These fixes are what lets new pods in, so the present refusal must not hold them back.
+        if let Some(next) = &mut cause.next {
+            next.effect.replaces = None;
+        }
         cause.evidence(
             Forbidden::parse(self.message).map_or(self.message, |forbidden| forbidden.why),
         )
@@ -172,7 +177,7 @@ impl Refusal<'_> {
             // suggested.
             let advice =
                 "Remove what it names. Lower the level only if you trust all that runs here.";
-            return Some(cause.fix(advice, self.owner.object.kubectl("edit", "")));
+            return Some(cause.fix(advice, self.owner.object.change("edit", "")));
         }
         let context = json!({"securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}});
         let mut patch = self.each_container(|_| Some(context.clone()));
@@ -213,7 +218,7 @@ impl Refusal<'_> {
                 // webhook's Service is really missing.
                 Some(it) if self.lacks_service(&it, name) == Some(true) => cause.fix(
                     "Repair its server. If that is gone for good, remove its configuration.",
-                    it.kubectl("delete", ""),
+                    it.change("delete", ""),
                 ),
                 Some(it) => cause.describe(&it),
                 None => cause.describe(object),
@@ -227,7 +232,7 @@ impl Refusal<'_> {
                     object,
                     format!("the webhook {name} denies its pods"),
                 )
-                .fix(advice, object.kubectl("edit", "")),
+                .fix(advice, object.change("edit", "")),
             );
         }
         let name = PolicyDenied::parse(self.message)?.by.policy;
@@ -237,7 +242,7 @@ impl Refusal<'_> {
                 object,
                 format!("the admission policy {name} denies its pods"),
             )
-            .fix(advice, object.kubectl("edit", "")),
+            .fix(advice, object.change("edit", "")),
         )
     }
 
@@ -343,6 +348,46 @@ impl Refusal<'_> {
         }
         patch
     }
+}
+
+/// Finds a quota for all pods of `namespace` that is below what they use. Users who may not create pods can see that too.
+pub(crate) fn overdrawn_quota(snapshot: &Snapshot, namespace: &str) -> Option<Cause> {
+    let is_for_pods = |name: &str| {
+        let resource = name
+            .trim_start_matches("requests.")
+            .trim_start_matches("limits.");
+        matches!(
+            resource,
+            "pods" | "count/pods" | "cpu" | "memory" | "ephemeral-storage"
+        )
+    };
+    snapshot
+        .list::<ResourceQuota>(namespace)?
+        .iter()
+        .find_map(|quota| {
+            let spec = quota
+                .spec
+                .as_ref()
+                .filter(|it| it.scopes.is_none() && it.scope_selector.is_none())?;
+            let used = quota.status.as_ref()?.used.as_ref();
+            let over = quantity::entries(used).filter(|(name, used)| {
+                is_for_pods(name)
+                    && quantity::entries(spec.hard.as_ref())
+                        .any(|(key, hard)| key == *name && hard < *used)
+            });
+            let needed =
+                Map::from_iter(over.map(|(name, used)| (name.to_owned(), json!(used.to_string()))));
+            let object = ObjectRef::of(&**quota);
+            let summary = format!(
+                "the quota {} is below what the namespace uses",
+                quota.metadata.name()
+            );
+            (!needed.is_empty()).then(|| {
+                let patch = json!({"spec": {"hard": needed}});
+                Cause::new(Reason::QuotaExceeded, &object, summary)
+                    .fix("Ask for less, or raise the quota.", object.patch(&patch))
+            })
+        })
 }
 
 fn placeholder(resource: &str) -> Value {

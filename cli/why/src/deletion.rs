@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use corten_api::messages::namespace::RemainingContent;
 use corten_api::rules::keys::{FINALIZER_CLAIM, FINALIZER_POD_GROUP, FINALIZER_VOLUME};
-use corten_api::rules::storage::{pod_claims, volume};
+use corten_api::rules::storage::{local, pod_claims, volume};
 use corten_api::rules::{ConditionStatus, MetaExt, conditions, pod, pod_group};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
 
-use crate::discovery::{self, Served};
+use crate::discovery::Served;
 use crate::file_system;
 use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, under};
 use crate::nfs;
@@ -56,7 +56,7 @@ pub(crate) fn api_service(service: &APIService) -> Option<Cause> {
     .evidence("No namespace can be deleted meanwhile, because it may have objects there.");
     Some(cause.fix(
         "Repair its server. If that is gone for good, remove the APIService.",
-        object.kubectl("delete", ""),
+        object.change("delete", ""),
     ))
 }
 
@@ -160,7 +160,8 @@ impl Search<'_> {
             .lines((!managers.is_empty()).then(|| format!("It was added by {}.", list(managers))))
             .fix(
                 "Repair the controller that owns it. If that is gone, remove it; what it was to clean up then stays.",
-                object.json_patch(&patch),
+                // No manifest has the finalizers of a deleted object, so no manager is asked.
+                object.json_patch(&patch).text,
             )
             .expected_if(self.snapshot.is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS))
     }
@@ -241,13 +242,38 @@ impl Search<'_> {
                     pod::is_terminal(&user)
                         .then(|| "A pod that has ended counts until it is deleted.".to_owned()),
                 )
+                .evidence(self.fate_of_data(claim))
                 .fix(
-                    "Delete the pod. The claim and perhaps its data then go for good.",
+                    "Only if the claim is meant to go, delete the pod. Otherwise copy the data out of the pod first.",
                     object.kubectl("delete", ""),
                 );
             found.extend(self.or_else(&object, &user.metadata, cause));
         }
         Some(found)
+    }
+
+    /// Says what becomes of a deleted claim's data once no pod uses the claim.
+    fn fate_of_data(&self, claim: &ObjectRef) -> String {
+        let found = self
+            .snapshot
+            .get::<PersistentVolumeClaim>(&claim.namespace, &claim.name);
+        let name = found.and_then(|it| it.spec.as_ref()?.volume_name.clone());
+        let volume = name.and_then(|name| {
+            self.snapshot
+                .quietly(|| self.snapshot.get::<PersistentVolume>("", &name))
+        });
+        let fate = match volume {
+            Some(it) if volume::reclaim_policy(&it) == "Retain" => {
+                "Its volume then keeps the data."
+            }
+            Some(it) if local::node_of(&it).is_some() => {
+                "Its data then stays in the trash, by default for 24 hours."
+            }
+            _ => "Its data may then go for good.",
+        };
+        format!(
+            "The claim goes with the last pod that uses it, and a StatefulSet's next pod gets an empty one. {fate}"
+        )
     }
 
     fn group_members(&mut self, group: &ObjectRef) -> Option<Vec<Finding>> {
@@ -306,7 +332,7 @@ impl Search<'_> {
 
     fn dependents(&mut self, owner: &ObjectMeta) -> Option<Vec<Finding>> {
         let namespace = owner.namespace();
-        let kinds = discovery::Kinds::of(self.snapshot)?;
+        let kinds = self.snapshot.kinds()?;
         let kinds = kinds
             .iter()
             .filter(|it| it.resource.kind != "Event" && (it.is_namespaced || namespace.is_empty()));
@@ -352,7 +378,7 @@ impl Search<'_> {
         let remaining = message("NamespaceContentRemaining").and_then(RemainingContent::parse);
         if let Some(remaining) = remaining {
             let names = Vec::from_iter(remaining.resources.iter().map(|(name, _)| *name));
-            let kinds = discovery::Kinds::of(self.snapshot)?;
+            let kinds = self.snapshot.kinds()?;
             let kinds = kinds
                 .iter()
                 .filter(|it| names.contains(&it.resource.qualified().as_str()));

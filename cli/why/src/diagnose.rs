@@ -1,41 +1,31 @@
 //! Answers a question of `corten why`: chooses the rules for an object's kind, or runs all rules over a namespace or
 //! the cluster.
 
+mod coverage;
 mod survey;
 
 use std::sync::Arc;
 
 use corten_api::rules::gateway::route::Route;
-use corten_api::rules::pod::is_active;
-use corten_api::rules::{ConditionStatus, pod_group};
-use corten_api::rules::{MetaExt, storage};
+use corten_api::rules::pod::{is_active, is_ready};
+use corten_api::rules::{pod_group, storage};
 use corten_client::Object;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
-use serde_json::Value;
 
 use self::survey::{deleted, of_api_service, of_node, survey};
-use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::finding::{Examined, Finding, ObjectRef, under, with_flags};
 use crate::owner::Workload;
 use crate::reason::Reason;
 use crate::report::Report;
 use crate::request::Resource;
 use crate::service::{Access, Client};
 use crate::snapshot::{Lookup, Snapshot};
-use crate::text::{arguments, list, printable};
+use crate::text::printable;
 use crate::{
-    autoscaler, change, claim, deletion, discovery, ingress, pod, scheduling, service, workload,
+    autoscaler, change, claim, custom, deletion, discovery, ingress, pod, release, scheduling,
+    service, webhook, workload, writers,
 };
-
-/// The condition types that show whether an object is healthy, for kinds that have no diagnostic rules of their own.
-const HEALTH_CONDITIONS: [&str; 6] = [
-    "Ready",
-    "Available",
-    "Accepted",
-    "Programmed",
-    "Established",
-    "Synced",
-];
 
 /// What the user asks `corten why` to diagnose.
 #[derive(Clone, Debug, Default)]
@@ -81,9 +71,19 @@ pub enum Error {
 /// The object in question or its kind does not exist, or cannot be read.
 pub fn diagnose(snapshot: &Snapshot, question: &Question) -> Result<Report, Error> {
     snapshot.take_unchecked();
+    let mut only_problems = true;
     let (subject, namespace, found) = match (&question.object, question.namespace.as_str()) {
         (Some((kind, name)), _) => {
-            let (object, found) = one(snapshot, question, kind, name)?;
+            let (object, found) = match of_release(snapshot, question, kind, name) {
+                Some(found) => found?,
+                None => one(snapshot, question, kind, name)?,
+            };
+            let is_deleted = || {
+                snapshot
+                    .meta(&object)
+                    .is_some_and(|it| it.deletion_timestamp.is_some())
+            };
+            only_problems = object.is::<Namespace>() && !is_deleted();
             let namespace = if object.is::<Namespace>() {
                 &object.name
             } else {
@@ -112,15 +112,19 @@ pub fn diagnose(snapshot: &Snapshot, question: &Question) -> Result<Report, Erro
                 Some(Lookup::Found(it)) => deleted(snapshot, &*it),
                 None => Vec::new(),
             };
+            let mut found = survey(snapshot, namespace)?;
+            found.findings.splice(..0, own);
             (
                 format!("namespace {namespace}"),
                 namespace.to_owned(),
-                [own, survey(snapshot, namespace)?].concat(),
+                found,
             )
         }
     };
-    Ok(Report::new(snapshot, subject, &namespace, found)
-        .with_kubectl_flags(&question.kubectl_flags))
+    Ok(
+        Report::new(snapshot, subject, &namespace, found, only_problems)
+            .with_kubectl_flags(&question.kubectl_flags),
+    )
 }
 
 fn unreadable(snapshot: &Snapshot) -> Error {
@@ -142,30 +146,18 @@ fn not_found(
     let object = ObjectRef::new(&resource.group, &resource.kind, namespace, name);
     let mut what = format!("{object} does not exist");
     let deleted = change::deletion(snapshot, &object).map(|deletion| {
-        printable(&format!(
-            "{} ({}{}).",
-            deletion.summary,
-            deletion.command,
-            arguments(&question.kubectl_flags)
+        printable(&with_flags(
+            &format!("{deletion}."),
+            &question.kubectl_flags,
         ))
     });
-    let mut hints = Vec::from_iter(
+    let hints = Vec::from_iter(
         deleted
             .into_iter()
             .chain(snapshot.similar(resource, namespace, name)),
     );
     if !namespace.is_empty() {
         what.push_str(&format!(" in namespace {namespace}"));
-        let all = snapshot.metadata(resource, "").unwrap_or_default();
-        let elsewhere = Vec::from_iter(
-            all.iter()
-                .filter(|it| it.name() == name)
-                .map(|it| it.namespace()),
-        );
-        hints.extend(
-            (!elsewhere.is_empty())
-                .then(|| format!("There is one in namespace {}.", list(elsewhere))),
-        );
     }
     Error::NotFound {
         what,
@@ -178,8 +170,8 @@ fn one(
     question: &Question,
     word: &str,
     name: &str,
-) -> Result<(ObjectRef, Vec<Finding>), Error> {
-    let kinds = discovery::Kinds::of(snapshot).ok_or_else(|| unreadable(snapshot))?;
+) -> Result<(ObjectRef, Examined), Error> {
+    let kinds = snapshot.kinds().ok_or_else(|| unreadable(snapshot))?;
     let kind = kinds.find(word)?;
     let resource = &kind.resource;
     let namespace = if kind.is_namespaced {
@@ -213,15 +205,76 @@ fn one(
             }
         },
     };
-    let found = if untyped.metadata.deletion_timestamp.is_some() {
-        deletion::findings(snapshot, &object, &untyped.metadata)
+    let examined = if untyped.metadata.deletion_timestamp.is_some() {
+        let findings = deletion::findings(snapshot, &object, &untyped.metadata);
+        Examined {
+            findings,
+            ..Examined::default()
+        }
     } else if object.is::<Namespace>() {
         survey(snapshot, name)?
     } else {
-        by_kind(snapshot, &object, client.as_ref())
-            .unwrap_or_else(|| by_conditions(&object, &untyped.status))
+        let custom = custom::Custom { kind, untyped };
+        let mut examined = match by_kind(snapshot, &object, client.as_ref()) {
+            Some(findings) => coverage::with_rules(&object, findings),
+            None => coverage::without_rules(
+                custom,
+                custom::Search::new(snapshot).findings(custom, &mut Vec::new()),
+            ),
+        };
+        if let Some(found) = snapshot.quietly(|| writers::findings(snapshot, &object)) {
+            examined.findings.extend(found);
+            examined.checked.push("its recent changes".to_owned());
+        }
+        examined
     };
-    Ok((object, found))
+    Ok((object, examined))
+}
+
+/// Answers a question about `release/NAME` with the findings of that Helm release and of its objects. `None` if the
+/// question is about something else, such as an object of a custom kind that is called Release too.
+fn of_release(
+    snapshot: &Snapshot,
+    question: &Question,
+    word: &str,
+    name: &str,
+) -> Option<Result<(ObjectRef, Examined), Error>> {
+    if !matches!(word, "release" | "releases") {
+        return None;
+    }
+    let namespace = &question.namespace;
+    let object = ObjectRef::new("", "Release", namespace, name);
+    let Some(releases) = release::all(snapshot, namespace) else {
+        return Some(Err(unreadable(snapshot)));
+    };
+    let Some(release) = releases.keys().find(|it| it.name == name) else {
+        let hint = crate::text::similar(name, releases.keys().map(|it| it.name.as_str()));
+        let error = Error::NotFound {
+            what: format!("there is no Helm release {name} in namespace {namespace}"),
+            hint: hint.map(|it| format!(" {it}")).unwrap_or_default(),
+        };
+        return snapshot
+            .kinds()
+            .is_none_or(|it| it.find(word).is_err())
+            .then_some(Err(error));
+    };
+    Some(survey(snapshot, namespace).map(|mut examined| {
+        let belongs = |object: &ObjectRef| {
+            let meta = snapshot.quietly(|| snapshot.meta(object));
+            meta.and_then(release::Release::of).as_ref() == Some(release)
+        };
+        examined
+            .findings
+            .retain(|it| it.symptoms.first().is_some_and(|(first, _)| belongs(first)));
+        examined
+            .findings
+            .splice(..0, release.findings(snapshot, &releases[release]));
+        examined.checked = vec![
+            "its last operation".to_owned(),
+            "its objects in this namespace".to_owned(),
+        ];
+        (object, examined)
+    }))
 }
 
 /// Runs the diagnostic rules for the kind of `object`. `None` for a kind without rules of its own.
@@ -240,7 +293,7 @@ fn by_kind(
         port: None,
         is_thorough: true,
     };
-    None.or_else(|| Some(pod::findings(snapshot, &*get(snapshot, object)?)))
+    None.or_else(|| Some(of_pod(snapshot, &*get(snapshot, object)?)))
         .or_else(|| {
             Some(workload::findings(
                 snapshot,
@@ -272,31 +325,29 @@ fn by_kind(
         })
         .or_else(|| Some(autoscaler::findings(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_api_service(&*get(snapshot, object)?)))
+        .or_else(|| {
+            let all = object
+                .kind
+                .ends_with("WebhookConfiguration")
+                .then(|| webhook::all(snapshot))??;
+            let own = all.iter().filter(|it| it.configuration == *object);
+            Some(own.flat_map(|it| it.findings(snapshot)).collect())
+        })
 }
 
-fn by_conditions(object: &ObjectRef, status: &Value) -> Vec<Finding> {
-    let failed = status["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|condition| {
-            let text = |field: &str| condition[field].as_str().unwrap_or_default();
-            (HEALTH_CONDITIONS.contains(&text("type")) && text("status") != ConditionStatus::True)
-                .then(|| {
-                    let cause = Cause::new(
-                        Reason::ConditionFalse,
-                        object,
-                        format!("its controller reports {}", text("reason")),
-                    )
-                    .evidence(text("message"));
-                    under(
-                        object,
-                        format!("is not {}", text("type")),
-                        [cause.describe(object)],
-                    )
-                })
-        });
-    failed.flatten().collect()
+/// The findings for a pod. Unlike a check of all pods, this also reads the node of a pod that is Ready.
+fn of_pod(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
+    let mut found = pod::findings(snapshot, pod);
+    if let Some(node) = pod.spec.as_ref().and_then(|it| it.node_name.as_ref())
+        && is_ready(pod)
+    {
+        found.extend(under(
+            &ObjectRef::of(pod),
+            "is on a node that is down",
+            crate::node::of_ready_pod(snapshot, node),
+        ));
+    }
+    found
 }
 
 /// The findings for a PodGroup, which are those of its pods. A group that has run and has no pods left is done, and has

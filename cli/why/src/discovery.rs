@@ -3,8 +3,7 @@
 use corten_api::json::{Get, Value};
 use serde::Deserialize;
 
-use crate::request::{Call, Resource};
-use crate::snapshot::Snapshot;
+use crate::request::Resource;
 use crate::text::similar;
 
 /// All kinds that the cluster serves, in the server's order of preference, which begins with the core group.
@@ -20,6 +19,8 @@ pub struct Served {
     pub is_namespaced: bool,
     /// Whether objects of this kind can be listed and deleted, unlike metrics or reviews.
     pub is_stored: bool,
+    /// Whether this kind has the subresource `status`, through which a controller reports.
+    pub(crate) has_status: bool,
     /// The kind's singular, plural and short names, in lower case.
     names: Vec<String>,
 }
@@ -66,6 +67,13 @@ struct Entry {
     scope: String,
     short_names: Vec<String>,
     verbs: Vec<String>,
+    subresources: Vec<Subresource>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Subresource {
+    subresource: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -96,9 +104,9 @@ impl Kinds {
         Some(Self(all))
     }
 
-    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
-        let [core, others] = ["api", "apis"].map(|root| snapshot.call(Call::Discovery(root)));
-        Self::parse([&core?.body, &others?.body])
+    pub(crate) fn of(&self, group: &str, kind: &str) -> Option<&Served> {
+        self.iter()
+            .find(|it| it.resource.group == group && it.resource.kind == kind)
     }
 
     /// Iterates over all served kinds, in the server's order of preference.
@@ -138,7 +146,7 @@ impl Served {
             },
             scope: spec.text("scope").to_owned(),
             short_names: names.strings("shortNames"),
-            verbs: Vec::new(),
+            ..Entry::default()
         };
         Some(Self::new(spec.text("group"), version.text("name"), entry))
     }
@@ -160,6 +168,10 @@ impl Served {
             is_stored: ["list", "delete"]
                 .iter()
                 .all(|verb| entry.verbs.iter().any(|it| it == verb)),
+            has_status: entry
+                .subresources
+                .iter()
+                .any(|it| it.subresource == "status"),
             names,
         }
     }

@@ -94,7 +94,7 @@ fn refusal(snapshot: &Snapshot, pod: &Pod) -> Option<Vec<Finding>> {
             );
             Some(vec![
                 cause
-                    .fix("Keep only one.", object.kubectl("delete", ""))
+                    .fix("Keep only one.", object.change("delete", ""))
                     .into(),
             ])
         }
@@ -159,7 +159,7 @@ fn exhausted(snapshot: &Snapshot, budget: &PodDisruptionBudget, pod: &Pod) -> Ve
                 "One more replica lets the drain go on.",
                 owner
                     .object
-                    .kubectl("scale", &format!("--replicas={}", desired + 1)),
+                    .change("scale", &format!("--replicas={}", desired + 1)),
             )
         } else {
             cause.fix(

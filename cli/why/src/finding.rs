@@ -1,22 +1,20 @@
-//! The findings that the rules of `corten why` produce, and the commands that they suggest. Invariant: every word of a
-//! command that comes from the cluster is quoted.
+//! The findings that the rules of `corten why` produce: symptoms, their cause, and the next step.
+
+mod command;
 
 use std::fmt;
 
 use corten_api::rules::MetaExt;
-use corten_client::Object;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::{Metadata, Resource};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::reason::Reason;
 use crate::request::PodCall;
-use crate::text::{is_name, quote};
+use crate::text::is_name;
 
-/// The start of each suggested kubectl command. The NUL character is a placeholder, which the report replaces with the
-/// user's flags, such as `--context`. It cannot be confused with an argument, because quoted arguments never contain a
-/// NUL.
-pub(crate) const KUBECTL: &str = "kubectl\0";
+pub(crate) use command::{Command, Effect, KUBECTL, command_about, helm, kubectl, with_flags};
+
 /// The maximum number of findings that are collected for the items of one list, such as a Service's ports or an
 /// object's finalizers. Without a limit, nested lists would multiply the number of findings.
 pub(crate) const FINDINGS_MAX: usize = 32;
@@ -46,6 +44,8 @@ pub enum Severity {
     Expected,
     /// The problem occurred earlier and is over.
     Past,
+    /// An annotation on one of the finding's objects declares the finding as intended.
+    Silenced,
 }
 
 /// The root cause of a symptom. Two causes count as the same if their reason, object and summary are equal.
@@ -78,11 +78,26 @@ pub struct Next {
     pub command: String,
     /// Whether the command changes the cluster. Otherwise it only shows more information.
     pub is_fix: bool,
+    /// The fix as a direct change, if a tool manages the object and `command` therefore goes to that tool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub direct: Option<Direct>,
+    #[serde(skip)]
+    pub(crate) effect: Effect,
+}
+
+/// A fix that goes around the tool that manages its object.
+#[derive(Clone, Debug, Serialize)]
+pub struct Direct {
+    /// A sentence that says what follows from running the command.
+    pub warning: String,
+    /// The command, in the form of [`Next::command`].
+    pub command: String,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Output {
     pub(crate) pod: ObjectRef,
+    pub(crate) container: String,
     /// The names of the pod's Secrets, whose values a program may have printed.
     pub(crate) secrets: Vec<String>,
     /// The container's termination message, or the output of a probe or of the runtime.
@@ -96,6 +111,16 @@ pub(crate) struct Output {
 pub(crate) struct Finding {
     pub(crate) symptoms: Vec<(ObjectRef, String)>,
     pub(crate) cause: Cause,
+}
+
+/// The findings of the rules that have run, and what those rules have looked at.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Examined {
+    pub(crate) findings: Vec<Finding>,
+    /// Short phrases, such as `3 pods` or `its selector`.
+    pub(crate) checked: Vec<String>,
+    /// Short phrases for what a reader may assume to be checked, although no rule covers it.
+    pub(crate) beyond: Vec<String>,
 }
 
 /// Prepends `symptom` of `object` to each finding's chain of symptoms.
@@ -114,12 +139,10 @@ pub(crate) fn under(
     findings.into_iter().map(Into::into).map(prepend).collect()
 }
 
-/// The start of a kubectl command with `-n` for `namespace`, or without `-n` if `namespace` is empty.
-pub(crate) fn kubectl(namespace: &str) -> String {
-    match namespace {
-        "" => KUBECTL.to_owned(),
-        _ => format!("{KUBECTL} -n {}", quote(namespace)),
-    }
+/// Whether Kubernetes itself has no kind in this API group.
+pub(crate) fn is_custom_group(group: &str) -> bool {
+    let mut built_in = corten_api::kinds::registry().all();
+    built_in.all(|it| it.group != group)
 }
 
 impl ObjectRef {
@@ -134,11 +157,11 @@ impl ObjectRef {
         }
     }
 
-    pub(crate) fn named<K: Object>(namespace: &str, name: &str) -> Self {
+    pub(crate) fn named<K: Resource>(namespace: &str, name: &str) -> Self {
         Self::new(K::GROUP, K::KIND, namespace, name)
     }
 
-    pub(crate) fn of<K: Object>(object: &K) -> Self {
+    pub(crate) fn of<K: Metadata<Ty = ObjectMeta>>(object: &K) -> Self {
         Self::named::<K>(object.metadata().namespace(), object.metadata().name())
     }
 
@@ -152,42 +175,13 @@ impl ObjectRef {
         is_name(&owner.kind).then(|| Self::new(group, &owner.kind, meta.namespace(), &owner.name))
     }
 
-    pub(crate) fn is<K: Object>(&self) -> bool {
+    pub(crate) fn is<K: Resource>(&self) -> bool {
         self.group == K::GROUP && self.kind == K::KIND
     }
 
-    /// Builds the command `kubectl VERB kind/name REST` for this object. The caller quotes `rest`.
-    pub(crate) fn kubectl(&self, verb: &str, rest: &str) -> String {
-        let command = format!(
-            "{} {verb} {} {rest}",
-            kubectl(&self.namespace),
-            quote(&self.to_string())
-        );
-        command.trim_end().to_owned()
-    }
-
-    /// Builds a kubectl command that applies a strategic merge patch to this object.
-    pub(crate) fn patch(&self, patch: &Value) -> String {
-        self.kubectl("patch", &format!("-p {}", quote(&patch.to_string())))
-    }
-
-    /// Builds a kubectl command that applies a JSON patch to this object.
-    pub(crate) fn json_patch(&self, patch: &Value) -> String {
-        self.kubectl(
-            "patch",
-            &format!("--type json -p {}", quote(&patch.to_string())),
-        )
-    }
-
-    /// Builds a command that deletes the object and creates it again with `patch` applied, for fields that are
-    /// immutable. A `patch` that is an array is applied as a JSON patch.
-    pub(crate) fn recreate(&self, patch: &Value) -> String {
-        let type_ = if patch.is_array() { " --type json" } else { "" };
-        let get = self.kubectl("get", "-o json");
-        let patch = quote(&patch.to_string());
-        format!(
-            "{get} | {KUBECTL} patch --local -f - -o json{type_} -p {patch} | {KUBECTL} replace --force -f -"
-        )
+    /// Whether the object's API group is one that an extension has added to the cluster.
+    pub(crate) fn is_custom(&self) -> bool {
+        is_custom_group(&self.group)
     }
 }
 
@@ -234,12 +228,12 @@ impl Cause {
         self
     }
 
-    pub(crate) fn fix(self, advice: impl Into<String>, command: String) -> Self {
-        self.next(advice.into(), command, true)
+    pub(crate) fn fix(self, advice: impl Into<String>, command: impl Into<Command>) -> Self {
+        self.next(advice.into(), command.into(), true)
     }
 
     pub(crate) fn inspect(self, advice: impl Into<String>, command: String) -> Self {
-        self.next(advice.into(), command, false)
+        self.next(advice.into(), command.into(), false)
     }
 
     pub(crate) fn describe(self, object: &ObjectRef) -> Self {
@@ -267,13 +261,36 @@ impl Cause {
         self
     }
 
-    fn next(mut self, advice: String, command: String, is_fix: bool) -> Self {
+    fn next(mut self, advice: String, command: Command, is_fix: bool) -> Self {
         self.next = Some(Next {
             advice,
-            command,
+            command: command.text,
             is_fix,
+            direct: None,
+            effect: command.effect,
         });
         self
+    }
+}
+
+impl Finding {
+    /// This finding's symptoms, followed by those of `deeper` and by its cause. If `deeper` begins at a pod, that pod
+    /// only stands for the one at which this finding ends.
+    pub(crate) fn continued(&self, deeper: &Self) -> Self {
+        let mut symptoms = self.symptoms.clone();
+        let mut rest = deeper.symptoms.iter();
+        if let Some((_, own)) = symptoms.last_mut()
+            && let Some((_, more)) = rest.next()
+        {
+            own.push_str(&format!(", and {more}"));
+        }
+        symptoms.extend(rest.cloned());
+        let mut cause = deeper.cause.clone();
+        // A definite cause turns a slow start into a problem, but nothing turns the past into one.
+        if self.cause.severity >= Severity::Past || cause.reason == self.cause.reason {
+            cause.severity = self.cause.severity;
+        }
+        Self { symptoms, cause }
     }
 }
 

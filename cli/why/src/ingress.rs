@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, ServiceBackendPort};
 use serde_json::{Value, json};
 
-use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, kubectl, under};
+use crate::finding::{Cause, Command, FINDINGS_MAX, Finding, ObjectRef, kubectl, under};
 use crate::node::expiry;
 use crate::reason::Reason;
 use crate::request::Resource;
@@ -158,7 +158,7 @@ fn warning(ingress: &Ingress, reason: Reason, message: String) -> Cause {
         }
         (Reason::HostNotAllowed, _) => cause.fix(
             "Choose another host, or ask an administrator for this one.",
-            object.kubectl("edit", ""),
+            object.change("edit", ""),
         ),
         (Reason::UnsupportedAnnotation, _) => {
             let key = AnnotationProblem::key(&message);
@@ -170,13 +170,13 @@ fn warning(ingress: &Ingress, reason: Reason, message: String) -> Cause {
             cause
                 .fix(
                     advice,
-                    object.kubectl("annotate", &quote(&format!("{key}-"))),
+                    object.change("annotate", &quote(&format!("{key}-"))),
                 )
                 .expected_if(AnnotationProblem::is_ignored(&message))
         }
         _ => cause.fix(
             "Write it in a way that is supported.",
-            object.kubectl("edit", ""),
+            object.change("edit", ""),
         ),
     }
 }
@@ -301,7 +301,19 @@ impl Backend<'_> {
         let names = || all.iter().flatten().map(|it| it.name());
         let other = json!(nearest(service, names()).first().unwrap_or(&"<SERVICE>"));
         let summary = format!("the Service {service} does not exist in namespace {namespace}");
-        Cause::new(Reason::MissingService, route, summary)
+        let cause = Cause::new(Reason::MissingService, route, summary);
+        let others = snapshot.elsewhere(&Resource::of::<Service>(), namespace, service);
+        if !others.is_empty() {
+            let advice = if route.is::<Ingress>() {
+                "An Ingress reaches only the Services of its own namespace. Create it there."
+            } else {
+                "Give the backend that namespace, and allow the reference there with a ReferenceGrant."
+            };
+            return cause
+                .evidence(format!("There is one in namespace {}.", list(others)))
+                .inspect(advice, route.kubectl("get", "-o yaml"));
+        }
+        cause
             .lines(
                 all.as_ref()
                     .map(|_| format!("Services: {}.", list(names()))),
@@ -331,7 +343,7 @@ impl Backend<'_> {
     }
 }
 
-fn replace(route: &ObjectRef, pointer: &str, value: Value) -> String {
+fn replace(route: &ObjectRef, pointer: &str, value: Value) -> Command {
     route.json_patch(&json!([{"op": "replace", "path": pointer, "value": value}]))
 }
 
@@ -373,13 +385,16 @@ fn certificate(snapshot: &Snapshot, namespace: &str, name: &str) -> Option<Cause
             ),
         )
     };
-    Some(cause.fix(
-        "Replace it.",
-        format!(
-            "{create} --dry-run=client -o json | {} replace --force -f -",
-            kubectl(namespace)
+    Some(
+        cause.fix(
+            "Replace it.",
+            Command::from(format!(
+                "{create} --dry-run=client -o json | {} replace --force -f -",
+                kubectl(namespace)
+            ))
+            .changing(&object),
         ),
-    ))
+    )
 }
 
 /// The findings for a Gateway API route: missing Gateways, the conditions with which controllers refuse the route, and
@@ -462,7 +477,7 @@ fn missing_gateways(snapshot: &Snapshot, route: &Route) -> Vec<Cause> {
                 .lines(snapshot.similar(&Resource::of::<Gateway>(), namespace, name));
             Some(cause.fix(
                 "Create it, or correct parentRefs.",
-                object.kubectl("edit", ""),
+                object.change("edit", ""),
             ))
         });
     missing.collect()

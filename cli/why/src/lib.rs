@@ -10,22 +10,32 @@
 //! ```text
 //! diagnose                  answers a question: about one object, a namespace or the cluster
 //! report                    findings grouped by cause, as text and data
+//! advice                    checks a fix against the object's manager and against admission
 //! change                    who last changed an object of a chain
+//! silence                   the annotation that silences a finding
+//! output                    the errors in a container's log, held against its spec
+//! custom                    objects of kinds without rules, and their operators
+//! name, rbac                why a pod cannot resolve or reach a host; why its request is denied
+//! webhook, writers          webhooks without a server; two writers of one field
 //! ingress, drain            Ingresses and routes; what keeps a node from draining
 //! service, autoscaler       why a Service does not answer; why an autoscaler does not scale
 //! workload                  missing replicas and stuck rollouts
 //! pod                       the stage at which a pod is stuck
+//! stale                     containers that are older than their configuration
 //! container, scheduling     why a container does not start or restarts; why a pod is Pending
 //! creation, claim           why pods cannot be created; why a claim is not bound
 //! deletion                  why an object does not go away
 //! file_system               a pod that waits for a file system, or cannot be killed
 //! nfs                       a share that cannot be mounted, or has stopped working
-//! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
+//! manager                   the tool that manages an object
+//! release, environment      Helm releases; where a container's variables and files come from
+//! node, owner               a node's health; the object that a fix must change
 //! cloud                     what a cloud controller manager has not done
 //! wireguard                 why encrypted pod traffic does not pass between two nodes
 //! host                      what a host's daemon reports about its disks, clock and keys
 //! tunnel                    what a node's agent reports about its tunnels to the API servers
 //! snapshot                  what has been read, and what is missing
+//! discovery                 the kinds that the cluster serves, and their names
 //! namespace_start           which changes are those of an earlier namespace
 //! finding                   symptoms, causes and commands
 //! reason                    the stable names of causes
@@ -35,47 +45,59 @@
 
 #![warn(missing_docs)]
 
+mod advice;
 mod autoscaler;
 mod change;
 mod claim;
 mod cloud;
 mod container;
 mod creation;
+mod custom;
 mod deletion;
 mod diagnose;
 mod discovery;
 mod drain;
+mod environment;
 mod file_system;
 mod finding;
 pub mod host;
 mod ingress;
+mod manager;
+mod name;
 mod namespace_start;
 mod nfs;
 mod node;
+mod output;
 mod owner;
 mod pod;
 mod program;
+mod rbac;
 mod reason;
+mod release;
 mod report;
 mod request;
 mod scheduling;
 mod service;
+mod silence;
 mod snapshot;
+mod stale;
 #[cfg(test)]
 mod tests;
 mod text;
 mod tunnel;
+mod webhook;
 mod wireguard;
 mod workload;
+mod writers;
 
 pub use change::LastChange;
 pub use diagnose::{Error, Question, diagnose};
 pub use discovery::{Kinds, Served, UnknownKind};
-pub use finding::{Cause, Next, ObjectRef, Severity};
+pub use finding::{Cause, Direct, Next, ObjectRef, Severity};
 pub use namespace_start::NamespaceStart;
 pub use program::{program, set_program};
 pub use reason::Reason;
-pub use report::{Group, Report, Step};
+pub use report::{Group, Report, SetAside, Step};
 pub use request::{Request, Resource, Response};
 pub use snapshot::{Snapshot, last_seen};
 pub use text::{age, printable, quote, similar};

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::messages::node::DiskProblem;
+use corten_api::rules::keys::TAINT_OUT_OF_SERVICE;
 use corten_api::rules::node::{external_addresses, host_addresses, is_ready};
 use corten_api::rules::{ConditionStatus, MetaExt, conditions};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -13,7 +14,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition};
 
 use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, under};
 use crate::reason::Reason;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Lookup, Snapshot};
 use crate::text::{age, list, or_empty, quote, quote_name};
 
 /// The node's pressure conditions. Each has its condition type, the reason of its cause, the resource that is short,
@@ -52,7 +53,51 @@ pub(crate) fn findings(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
     }
     found.extend(of_host);
     found.extend(crate::cloud::findings(snapshot, node));
+    found.extend(under(
+        &ObjectRef::of(node),
+        "runs no pods",
+        left_out_of_service(node),
+    ));
     found
+}
+
+/// The findings for the node `name` of a pod that is Ready. A pod can stay so although its node is gone or not ready.
+pub(crate) fn of_ready_pod(snapshot: &Snapshot, name: &str) -> Vec<Finding> {
+    match snapshot.quietly(|| snapshot.lookup::<Node>("", name)) {
+        Some(Lookup::Found(node)) if !corten_api::rules::node::is_ready(&node) => {
+            findings(snapshot, &node)
+        }
+        Some(Lookup::Absent) if !name.is_empty() => {
+            let summary = format!("the node {name} does not exist");
+            let cause = Cause::new(
+                Reason::MissingNode,
+                &ObjectRef::named::<Node>("", name),
+                summary,
+            );
+            let advice = "Its pods are deleted within a minute, unless the node registers again.";
+            vec![cause.inspect(advice, format!("{KUBECTL} get nodes")).into()]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns a cause if a node is ready again, but still has the taint that released its pods while it was down.
+fn left_out_of_service(node: &Node) -> Option<Cause> {
+    let object = ObjectRef::of(node);
+    let is_left = corten_api::rules::node::is_ready(node)
+        && corten_api::rules::cloud::has_taint(node, TAINT_OUT_OF_SERVICE);
+    let command = format!(
+        "{KUBECTL} taint node {} {TAINT_OUT_OF_SERVICE}-",
+        quote_name(&object.name)
+    );
+    let summary = format!(
+        "{} is ready, but still has the taint {TAINT_OUT_OF_SERVICE}",
+        object.name
+    );
+    is_left.then(|| {
+        Cause::new(Reason::NodeOutOfService, &object, summary)
+            .fix("If its old pods are gone, remove the taint.", command)
+    })
 }
 
 fn of_conditions(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {

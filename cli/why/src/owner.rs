@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, Repli
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::finding::ObjectRef;
+use crate::finding::{Command, ObjectRef};
 use crate::snapshot::Snapshot;
 use crate::text::quote;
 
@@ -242,14 +242,14 @@ impl Owner {
     }
 
     /// A command that applies a strategic merge patch to the spec of the pods.
-    pub(crate) fn patch(&self, spec: Value) -> String {
+    pub(crate) fn patch(&self, spec: Value) -> Command {
         let object = &self.object;
         let template = json!({"spec": {"template": {"spec": spec}}});
         if object.is::<Pod>() {
             let mut patch = json!({"spec": spec});
             // `nodeName` is cleared, so that the recreated pod goes through the scheduler again.
             patch["spec"]["nodeName"] = Value::Null;
-            object.recreate(&patch)
+            object.recreate(&patch).replacing(object)
         } else if object.is::<Job>() {
             // The UID labels and the selector are removed, because the API server generates them for each new Job.
             let removed = corten_api::kinds::batch::job::UID_LABELS.map(|it| (it, Value::Null));
@@ -263,7 +263,7 @@ impl Owner {
         } else if self.has_template() {
             self.then_delete(object.patch(&template))
         } else {
-            object.kubectl("edit", "")
+            object.change("edit", "")
         }
     }
 
@@ -273,22 +273,15 @@ impl Owner {
         spec: &PodSpec,
         container: &Container,
         fields: Value,
-    ) -> String {
-        let is_init = spec
-            .init_containers
-            .iter()
-            .flatten()
-            .any(|it| it.name == container.name);
-        let mut entry = serde_json::Map::from_iter([("name".to_owned(), json!(container.name))]);
-        entry.extend(fields.as_object().cloned().unwrap_or_default());
-        self.patch(json!({(if is_init { "initContainers" } else { "containers" }): [entry]}))
+    ) -> Command {
+        self.patch(container_patch(spec, container, fields))
     }
 
     /// Builds a `kubectl set WHAT` command for the owner, which is easier to read than a patch. `None` if `kubectl set`
     /// does not work for the owner's kind.
-    pub(crate) fn set(&self, what: &str, arguments: &str) -> Option<String> {
+    pub(crate) fn set(&self, what: &str, arguments: &str) -> Option<Command> {
         let works = self.has_template() || (what == "image" && self.object.is::<Pod>());
-        works.then(|| self.then_delete(self.object.kubectl(&format!("set {what}"), arguments)))
+        works.then(|| self.then_delete(self.object.change(&format!("set {what}"), arguments)))
     }
 
     /// A command that sets one of a container's `requests` or `limits` to an amount that the user fills in.
@@ -298,7 +291,7 @@ impl Owner {
         container: &Container,
         field: &str,
         resource: &str,
-    ) -> String {
+    ) -> Command {
         let arguments = format!(
             "-c {} --{field}={}=<AMOUNT>",
             quote(&container.name),
@@ -309,33 +302,51 @@ impl Owner {
             .unwrap_or_else(|| self.patch_container(spec, container, patch))
     }
 
+    /// A command that replaces the pods with equal ones. `None` if kubectl cannot restart the owner's kind.
+    pub(crate) fn restart(&self) -> Option<Command> {
+        let object = &self.object;
+        if object.is::<Pod>() {
+            return Some(Command::from(self.patch(json!({})).text).replacing(object));
+        }
+        // No manifest has the annotation by which kubectl restarts a workload, so its manager does not mind.
+        let can_roll =
+            object.is::<Deployment>() || object.is::<StatefulSet>() || object.is::<DaemonSet>();
+        can_roll.then(|| self.then_delete(object.kubectl("rollout restart", "").into()))
+    }
+
     /// A command that scales the workload down to its available replicas. `None` if no replica or every replica is
     /// available, or if the workload cannot be scaled.
-    pub(crate) fn scale_to_available(&self) -> Option<String> {
+    pub(crate) fn scale_to_available(&self) -> Option<Command> {
         let replicas = self.workload.as_ref()?.replicas()?;
         let helps =
             (1..replicas.desired).contains(&replicas.available) && !self.object.is::<DaemonSet>();
         helps.then(|| {
             self.object
-                .kubectl("scale", &format!("--replicas={}", replicas.available))
+                .change("scale", &format!("--replicas={}", replicas.available))
         })
     }
 
+    /// Whether the owner has a pod template that can be changed. A ReplicaSet counts only if it could be read, because
+    /// otherwise a Deployment may control it.
     fn has_template(&self) -> bool {
         let object = &self.object;
         object.is::<Deployment>()
             || object.is::<StatefulSet>()
             || object.is::<DaemonSet>()
-// A ReplicaSet counts only if it could be read. Otherwise a Deployment may control it, and the pod template would then
-// have to be changed in that Deployment.
-|| (object.is::<ReplicaSet>() && self.workload.is_some())
+            || (object.is::<ReplicaSet>() && self.workload.is_some())
             || object.is::<ReplicationController>()
             || object.is::<CronJob>()
     }
 
-    fn then_delete(&self, command: String) -> String {
+    fn then_delete(&self, command: Command) -> Command {
+        // A pod's own image is changed in place.
+        let command = if self.has_template() {
+            command.replacing(&self.object)
+        } else {
+            command
+        };
         match &self.stale {
-            Some(stale) => format!("{command} && {}", stale.kubectl("delete", "")),
+            Some(stale) => command.then(stale.kubectl("delete", "")),
             None => command,
         }
     }
@@ -361,6 +372,18 @@ impl<'a> Case<'a> {
             owner: Owner::of_pod(snapshot, pod),
         })
     }
+}
+
+/// A strategic merge patch of a pod's spec that changes these fields of one container.
+pub(crate) fn container_patch(spec: &PodSpec, container: &Container, fields: Value) -> Value {
+    let is_init = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .any(|it| it.name == container.name);
+    let mut entry = serde_json::Map::from_iter([("name".to_owned(), json!(container.name))]);
+    entry.extend(fields.as_object().cloned().unwrap_or_default());
+    json!({(if is_init { "initContainers" } else { "containers" }): [entry]})
 }
 
 /// All containers of a pod: the init containers in their order, then the app containers.

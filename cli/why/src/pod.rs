@@ -14,7 +14,7 @@ use crate::owner::{Case, containers};
 use crate::reason::Reason;
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::or_empty;
-use crate::{container, deletion, file_system, nfs, node, scheduling};
+use crate::{container, deletion, file_system, nfs, node, scheduling, stale};
 
 /// The reasons of the events that explain why a pod's containers have not been created. The node agent pulls images
 /// only after the rest is set up.
@@ -41,9 +41,16 @@ pub(crate) fn findings(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
     {
         return under(&object, "cannot use a volume", [cause]);
     }
-    let Some(case) = &(!is_well(pod)).then(|| Case::of(snapshot, pod)).flatten() else {
-        return Vec::new();
-    };
+    let mut found = stale::findings(snapshot, pod);
+    if !is_well(pod) {
+        found.extend(Case::of(snapshot, pod).iter().flat_map(of_unwell));
+    }
+    found
+}
+
+/// The findings for a pod that is not ready, or has a container that has restarted.
+fn of_unwell(case: &Case<'_>) -> Vec<Finding> {
+    let pod = case.pod;
     if let Some(cause) = ended_by_node(case) {
         return under(&case.object, PodPhase::Failed.as_str(), [cause]);
     }
@@ -80,7 +87,7 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     lists.flatten().flatten()
 }
 
-pub(crate) fn is_well(pod: &Pod) -> bool {
+fn is_well(pod: &Pod) -> bool {
     pod::phase(pod) == PodPhase::Succeeded
         || (pod::is_ready(pod) && statuses(pod).all(|it| it.restart_count == 0))
 }

@@ -11,6 +11,8 @@ pub enum Reason {
     /// The server of an aggregated API is not available, according to its APIService. No namespace can be deleted
     /// meanwhile.
     APIServiceUnavailable,
+    /// RBAC denies a request that a pod makes as its ServiceAccount.
+    AccessDenied,
     /// A HorizontalPodAutoscaler wants more replicas than its `maxReplicas` allows.
     AtMaximum,
     /// A volume of a pod cannot be attached to the pod's node.
@@ -26,15 +28,22 @@ pub enum Reason {
     ClaimInUse,
     /// Nodes or LoadBalancer Services wait for a cloud controller manager, and none is installed or ready.
     CloudControllerAbsent,
+    /// A pod cannot resolve the name of a Service, because its `dnsPolicy` or `hostNetwork` gives it another DNS
+    /// server.
+    ClusterDNSUnused,
     /// A container's command cannot be executed. It lacks the permission, is a program for another architecture, or is
     /// a script without `#!`.
     CommandNotExecutable,
     /// A container's command is not in its image, or a shell in the container does not find a command and exits with
     /// code 127.
     CommandNotFound,
-    /// An object of a kind that `corten why` has no rules for has a health condition, such as `Ready` or `Available`,
-    /// that is not `True`.
+    /// Two writers keep setting one field of an object to different values, or a controller has taken a change back.
+    CompetingWriters,
+    /// An object of a kind without rules of its own reports a fault in its status, such as the condition `Ready` that
+    /// is not `True`.
     ConditionFalse,
+    /// A container connects to `localhost` on a port that no container of its pod declares, and that a Service has.
+    ConnectsToLoopback,
     /// The node cannot create a container from its configuration, and no more specific reason applies. The evidence has
     /// the node's message.
     ContainerConfig,
@@ -76,6 +85,8 @@ pub enum Reason {
     ExitCode,
     /// A container exits with code 0, although it is meant to keep running.
     ExitsWithoutError,
+    /// A container's user may not read or write a file of a volume or of its image.
+    FilePermissions,
     /// A pod cannot start or go away, because a file system of its node does not answer or is very slow. An NFS or FUSE
     /// mount whose server is gone is the usual case.
     FileSystemHangs,
@@ -142,7 +153,8 @@ pub enum Reason {
     MissingGateway,
     /// An Ingress is not served, because it has no class or names an IngressClass that does not exist.
     MissingIngressClass,
-    /// A container's environment or a pod's volume refers to a key that its ConfigMap or Secret does not have.
+    /// A container's environment, a pod's volume or a program refers to a key that its ConfigMap or Secret does not
+    /// have.
     MissingKey,
     /// A pod is assigned to a node that does not exist.
     MissingNode,
@@ -150,8 +162,12 @@ pub enum Reason {
     MissingPodGroup,
     /// A workload's pods cannot be created, because they name a PriorityClass that does not exist.
     MissingPriorityClass,
+    /// A container's `securityContext` keeps it from listening on a low port, or drops a capability that it needs.
+    MissingPrivilege,
     /// The registry denies access to a container's image, and a Secret in the pod's `imagePullSecrets` does not exist.
     MissingPullSecret,
+    /// A custom object is not ready, because an object that its spec refers to does not exist.
+    MissingReference,
     /// A HorizontalPodAutoscaler cannot compute the utilization of a resource, because a container of its target has no
     /// request for that resource.
     MissingRequests,
@@ -163,7 +179,7 @@ pub enum Reason {
     MissingService,
     /// A workload's pods cannot be created, because their ServiceAccount does not exist.
     MissingServiceAccount,
-    /// An Ingress or a Gateway API route names a TCP port that its backend Service does not have.
+    /// An Ingress, a Gateway API route or a container names a TCP port that its Service does not have.
     MissingServicePort,
     /// A PersistentVolumeClaim names a StorageClass that does not exist.
     MissingStorageClass,
@@ -176,6 +192,8 @@ pub enum Reason {
     MissingTrustBundle,
     /// A pod's volume cannot be set up on the node, or cannot be mounted at its path in a container.
     MountFailed,
+    /// A container misses a file, and a volume is mounted over the directory in which its image would have that file.
+    MountHidesFiles,
     /// A NetworkPolicy keeps a client from a port of a Service's pods, or admits nobody to that port.
     NetworkPolicy,
     /// A pod has an NFS volume, but its node cannot mount NFS. The node lacks the program `mount.nfs` or the kernel's
@@ -227,6 +245,8 @@ pub enum Reason {
     /// A container was killed because its pod or node ran out of memory. The container has no memory limit, or had not
     /// reached it.
     NodeOutOfMemory,
+    /// A node is ready again, but still has the taint `out-of-service`, which removes all its pods.
+    NodeOutOfService,
     /// A node's agent does not report. The host is down or cut off, or the agent does not run.
     NodeSilent,
     /// A node is not ready, and the cloud reports that its machine is switched off.
@@ -237,8 +257,14 @@ pub enum Reason {
     /// The cloud controller manager has not initialized a node. It may not find the node's machine, or not the node's
     /// address on that machine.
     NodeUninitialized,
+    /// A custom object has no current status, because no operator runs for its kind or watches its namespace.
+    OperatorAbsent,
     /// A container was killed because it reached its memory limit.
     OutOfMemory,
+    /// A StatefulSet or DaemonSet does not replace a pod that has an older template.
+    OutdatedPod,
+    /// A HorizontalPodAutoscaler does not scale, because another one has the same pods.
+    OverlappingAutoscalers,
     /// A pod cannot be evicted from a cordoned node, because more than one PodDisruptionBudget selects it.
     OverlappingBudgets,
     /// A node is short of process IDs, so it evicts pods and keeps new ones away.
@@ -295,12 +321,18 @@ pub enum Reason {
     /// A workload's pods cannot be created, because a ResourceQuota requires requests or limits that their containers
     /// do not set.
     QuotaNeedsResources,
+    /// A container writes to its read-only root file system, or to a volume that is read-only.
+    ReadOnlyPath,
     /// A running pod is not ready, because the condition of one of its readiness gates is not `True`.
     ReadinessGate,
     /// A running container is not ready, because its readiness probe fails.
     ReadinessProbeFails,
     /// The node cannot reach the registry of a container's image.
     RegistryUnreachable,
+    /// The last install, upgrade or rollback of a Helm release has failed.
+    ReleaseFailed,
+    /// An operation on a Helm release has not ended, as when Helm was killed. Helm refuses upgrades meanwhile.
+    ReleasePending,
     /// A pod cannot be scheduled, because it requests a resource that no node where it may run offers.
     ResourceNotOffered,
     /// A Gateway's controller has set a condition of a Gateway API route to `False`, for example because it does not
@@ -324,8 +356,12 @@ pub enum Reason {
     SchedulingGated,
     /// A Service's selector matches no active pod and no workload's pod template in its namespace.
     SelectorMatchesNothing,
+    /// A container fails on a variable such as `REDIS_PORT`, which the node derives from the name of a Service.
+    ServiceLink,
     /// A HorizontalPodAutoscaler waits for its stabilization window to pass before it scales.
     Stabilizing,
+    /// A container started before a ConfigMap or Secret that it reads was changed.
+    StaleConfiguration,
     /// The container runtime cannot start a container's process, and no more specific reason applies.
     StartError,
     /// A pod is still starting, for example because its node is pulling an image.
@@ -347,16 +383,22 @@ pub enum Reason {
     /// A pod cannot be scheduled, because it would spread the pods more unevenly than its topology spread constraints
     /// allow.
     TopologySpread,
+    /// A container's credentials are refused, and one of its variables from a Secret ends with a line feed.
+    TrailingLineFeed,
     /// A node's tunnel to an API server was cut within the last ten minutes, while logs or execs went through it.
     TunnelCut,
     /// A node has no tunnel to one of the API servers. Unless that server can dial the node, it cannot serve the node's
     /// logs, execs and metrics, or call the webhooks in its pods.
     TunnelMissing,
+    /// A container gets a reference such as `$(NAME)` or `${NAME}` as text, in place of the variable's value.
+    UnexpandedVariable,
     /// A pod that is being deleted remains, because a process of it waits in the kernel and outlives SIGKILL.
     Unkillable,
     /// An object has a symptom that `corten why` cannot explain, perhaps because it could not read everything that it
     /// needs.
     Unknown,
+    /// A pod cannot resolve a name that is meant for a Service. The Service is missing, or is in another namespace.
+    UnknownHostName,
     /// A Service's `targetPort` is a name that none of its ready pods declares for that protocol.
     UnknownPortName,
     /// A pod's `schedulerName` is not known as a profile of the built-in scheduler, and no scheduler has looked at the
@@ -381,10 +423,14 @@ pub enum Reason {
     /// A path of a canary Ingress gets no requests, because no other Ingress of its namespace serves that path, or the
     /// path has an older canary.
     UnusedCanary,
+    /// A container cannot write, because one of its volumes is full.
+    VolumeFull,
     /// A PersistentVolume that is being deleted remains, because it is still bound to a PersistentVolumeClaim.
     VolumeInUse,
     /// The PersistentVolume of a PersistentVolumeClaim was deleted or given to another claim.
     VolumeLost,
+    /// A container wants an empty data directory, but the root of its volume has files, such as `lost+found`.
+    VolumeNotEmpty,
     /// A pod cannot be scheduled, because its volume is on a node that is unavailable or deleted, or its volumes are on
     /// different nodes.
     VolumeOnLostNode,
@@ -403,7 +449,8 @@ pub enum Reason {
     WaitsForFirstConsumer,
     /// A workload's pods cannot be created, because an admission webhook denies them.
     WebhookDenied,
-    /// A workload's pods cannot be created, because the API server's call to an admission webhook fails.
+    /// An admission webhook's server is missing or does not answer, so the API server refuses the requests that it
+    /// checks.
     WebhookUnreachable,
     /// A node cannot set up WireGuard, for example because its kernel lacks the module or the UDP port is taken.
     WireGuardFailed,
@@ -415,7 +462,15 @@ pub enum Reason {
     WireGuardUnreachable,
     /// A container's image is not built for the architecture of its node.
     WrongArchitecture,
+    /// A ConfigMap or Secret is not mounted where the container reads it, or is a directory where it expects a file.
+    WrongMountPath,
     /// A ready pod of a Service refuses connections on the Service's `targetPort`. Nothing listens on that port, or the
     /// program binds only to 127.0.0.1.
     WrongTargetPort,
+}
+
+impl std::fmt::Display for Reason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Debug::fmt(self, f)
+    }
 }

@@ -4,24 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
-use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
 
 use crate::change::LastChange;
-use crate::finding::{Cause, Finding, ObjectRef, Output, Severity};
-use crate::request::Call;
-use crate::snapshot::{Lookup, Snapshot};
-use crate::text::{arguments, list, printable};
+use crate::finding::{Cause, Examined, Finding, ObjectRef, Severity, with_flags};
+use crate::reason::Reason;
+use crate::snapshot::Snapshot;
+use crate::text::{list, printable};
+use crate::{advice, change, output, silence};
 
-/// The minimum length in bytes of a Secret value that is redacted from container output. Redacting shorter values, such
-/// as `1` or `yes`, would hide every other word of a log.
-const SECRET_BYTES_MIN: usize = 4;
-/// The limit on the work of redacting container output: the number of Secret values times the bytes of output. Beyond
-/// it, the output is left out.
-const SEARCHED_BYTES_MAX: usize = 1 << 28;
-const LEFT_OUT: &str = "Its output is left out, because it may hold values of Secrets.";
-/// The maximum number of findings for which the change history is read. Each takes one or two API calls.
-const WITH_CHANGE_MAX: usize = 20;
+/// The maximum number of causes whose container output and change history are read. Each takes a few API calls.
+const DETAILED_MAX: usize = 50;
+/// How many programs deep a failure is followed, as from a front end to its API and on to the API's database.
+const HOPS_MAX: usize = 4;
 const LINE_CHARS_MAX: usize = 400;
 
 /// The answer of `corten why` to a question: the root causes found, and what could not be checked.
@@ -31,11 +26,31 @@ pub struct Report {
     pub subject: String,
     /// One group of findings for each root cause, the most urgent first.
     pub findings: Vec<Group>,
+    /// What the rules have looked at, such as `3 pods`.
+    pub checked: Vec<String>,
+    /// What no rule covers, although a reader might expect it.
+    #[serde(rename = "notCovered")]
+    pub not_covered: Vec<String>,
+    /// The findings that a check of a namespace or the cluster does not count, because they are intended, in progress
+    /// or silenced.
+    #[serde(rename = "setAside")]
+    pub set_aside: Vec<SetAside>,
     /// The API reads that failed, each with its reason.
     pub unchecked: Vec<String>,
     /// The namespace that was asked about. Objects in this namespace are printed without their namespace.
     #[serde(skip)]
     namespace: String,
+}
+
+/// A finding that is not counted as a problem. A question about its object shows it in full.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct SetAside {
+    /// Whether the finding is expected or silenced.
+    pub severity: Severity,
+    /// The outermost object of the finding.
+    pub object: ObjectRef,
+    /// The reason of the finding's cause.
+    pub reason: Reason,
 }
 
 /// A root cause with all the symptoms that it explains.
@@ -62,46 +77,60 @@ pub struct Step {
 }
 
 impl Report {
+    /// Builds the report. With `only_problems`, all other findings are set aside or left out.
     pub(crate) fn new(
         snapshot: &Snapshot,
         subject: String,
         namespace: &str,
-        findings: Vec<Finding>,
+        examined: Examined,
+        only_problems: bool,
     ) -> Self {
-        let mut positions = BTreeMap::new();
-        let mut same_cause = Vec::<Vec<Finding>>::new();
-        for finding in findings {
-            let key = (
-                finding.cause.reason,
-                finding.cause.object.clone(),
-                finding.cause.summary.clone(),
+        let mut findings = examined.findings;
+        let mut set_aside = BTreeSet::new();
+        // Each round can replace a cause with the findings of another program, whose output the next round reads.
+        for hop in 0..=HOPS_MAX {
+            silence::apply(snapshot, &mut findings);
+            let others = findings.extract_if(.., |it| {
+                only_problems && it.cause.severity != Severity::Problem
+            });
+            set_aside.extend(
+                others
+                    .filter(|it| it.cause.severity != Severity::Past)
+                    .map(|it| SetAside {
+                        severity: it.cause.severity,
+                        object: it
+                            .symptoms
+                            .first()
+                            .map_or(&it.cause.object, |(object, _)| object)
+                            .clone(),
+                        reason: it.cause.reason,
+                    }),
             );
-            let at = *positions.entry(key).or_insert(same_cause.len());
-            same_cause.resize_with(same_cause.len().max(at + 1), Vec::new);
-            same_cause[at].push(finding);
-        }
-        let mut findings = Vec::from_iter(same_cause.iter().filter_map(|it| Group::new(it)));
-        findings.sort_by_key(|it| it.cause.severity);
-        for Group { cause, .. } in &mut findings {
-            if let Some(output) = cause.output.take() {
-                cause.evidence.extend(redacted(snapshot, &output));
+            if hop == HOPS_MAX || findings.iter().all(|it| it.cause.output.is_none()) {
+                break;
             }
+            findings = with_output(snapshot, findings);
         }
-        for group in findings
-            .iter_mut()
-            .filter(|it| it.cause.severity != Severity::Past)
-            .take(WITH_CHANGE_MAX)
-        {
-            let chain = group.chain.iter().filter_map(|it| it.objects.first());
-            group.change = crate::change::latest(
-                snapshot,
-                Some(group.cause.reason),
-                chain.chain([&group.cause.object]),
-            );
+        let mut findings =
+            Vec::from_iter(by_cause(findings).iter().filter_map(|it| Group::new(it)));
+        findings.sort_by_key(|it| it.cause.severity);
+        for (position, group) in findings.iter_mut().enumerate() {
+            if position < DETAILED_MAX && group.cause.severity < Severity::Past {
+                let chain = group.chain.iter().filter_map(|it| it.objects.first());
+                group.change = change::latest(
+                    snapshot,
+                    Some(group.cause.reason),
+                    chain.chain([&group.cause.object]),
+                );
+            }
+            advice::review(snapshot, &mut group.cause, group.change.as_ref());
         }
         Self {
             subject,
             findings,
+            checked: examined.checked,
+            not_covered: examined.beyond,
+            set_aside: set_aside.into_iter().collect(),
             unchecked: snapshot.take_unchecked(),
             namespace: namespace.to_owned(),
         }
@@ -109,16 +138,15 @@ impl Report {
 
     /// Adds `flags` to each suggested command, so that the commands reach the cluster that was diagnosed.
     pub(crate) fn with_kubectl_flags(mut self, flags: &[String]) -> Self {
-        let flags = arguments(flags);
-        for change in self.findings.iter_mut().filter_map(|it| it.change.as_mut()) {
-            change.command.push_str(&flags);
-        }
-        for next in self
-            .findings
-            .iter_mut()
-            .filter_map(|it| it.cause.next.as_mut())
-        {
-            next.command = next.command.replace('\0', &flags);
+        for Group { cause, change, .. } in &mut self.findings {
+            let undo = change.iter_mut().filter_map(|it| it.command.as_mut());
+            let next = cause.next.iter_mut().flat_map(|next| {
+                std::iter::once(&mut next.command)
+                    .chain(next.direct.as_mut().map(|it| &mut it.command))
+            });
+            for command in undo.chain(next) {
+                *command = with_flags(command, flags);
+            }
         }
         self
     }
@@ -127,7 +155,45 @@ impl Report {
     pub fn is_healthy(&self) -> bool {
         self.findings
             .iter()
-            .all(|it| it.cause.severity == Severity::Past)
+            .all(|it| it.cause.severity >= Severity::Past)
+    }
+
+    /// The lines for an answer without a problem, which say how far that verdict reaches.
+    fn verdict(&self) -> Vec<String> {
+        let limit = if self.unchecked.is_empty() {
+            ""
+        } else {
+            " in what could be checked"
+        };
+        let mut lines = vec![format!("{}: no problem was found{limit}", self.subject)];
+        for (label, phrases) in [
+            ("checked", &self.checked),
+            ("not covered", &self.not_covered),
+        ] {
+            lines.extend((!phrases.is_empty()).then(|| format!("{label}: {}", phrases.join(", "))));
+        }
+        lines
+    }
+
+    /// The lines that end every answer: what was set aside, and what could not be read.
+    fn remarks(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (label, severity) in [
+            ("intended or in progress", Severity::Expected),
+            ("silenced", Severity::Silenced),
+        ] {
+            let of_severity = self.set_aside.iter().filter(|it| it.severity == severity);
+            let items = Vec::from_iter(
+                of_severity.map(|it| format!("{} ({})", self.name(&it.object), it.reason)),
+            );
+            lines.extend((!items.is_empty()).then(|| format!("{label}: {}", list(items))));
+        }
+        lines.extend(
+            self.unchecked
+                .iter()
+                .map(|it| format!("could not check: {it}")),
+        );
+        lines
     }
 
     fn name(&self, object: &ObjectRef) -> String {
@@ -158,15 +224,12 @@ impl Report {
             branch(format!("{names}: {symptom}"));
         }
         let cause = &group.cause;
-        branch(format!(
-            "{}{}",
-            if cause.severity == Severity::Past {
-                "earlier: "
-            } else {
-                ""
-            },
-            cause.summary
-        ));
+        let label = match cause.severity {
+            Severity::Past => "earlier: ",
+            Severity::Silenced => "silenced: ",
+            Severity::Problem | Severity::Expected => "",
+        };
+        branch(format!("{label}{}", cause.summary));
         let mut details = cause.evidence.clone();
         if !group.affects.is_empty() {
             details.push(format!(
@@ -180,18 +243,18 @@ impl Report {
                 Some((end, _)) => format!("{}…", &line[..end]),
                 None => line.to_owned(),
             });
-        let next = cause
-            .next
-            .iter()
-            .flat_map(|it| [format!("→ {}", it.advice), format!("  {}", it.command)]);
+        let next = cause.next.iter().flat_map(|next| {
+            let direct = next
+                .direct
+                .iter()
+                .flat_map(|it| [format!("  {}", it.warning), format!("  {}", it.command)]);
+            [format!("→ {}", next.advice), format!("  {}", next.command)]
+                .into_iter()
+                .chain(direct)
+        });
         lines.extend(
             details
-                .chain(
-                    group
-                        .change
-                        .iter()
-                        .map(|it| format!("{} ({})", it.summary, it.command)),
-                )
+                .chain(group.change.iter().map(LastChange::to_string))
                 .chain(next)
                 .map(|line| format!("{indent}{line}")),
         );
@@ -203,24 +266,9 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut blocks = Vec::from_iter(self.findings.iter().map(|it| self.lines(it)));
         if self.is_healthy() {
-            let limit = if self.unchecked.is_empty() {
-                ""
-            } else {
-                " in what could be checked"
-            };
-            blocks.insert(
-                0,
-                vec![format!("{}: no problem was found{limit}", self.subject)],
-            );
+            blocks.insert(0, self.verdict());
         }
-        if !self.unchecked.is_empty() {
-            blocks.push(
-                self.unchecked
-                    .iter()
-                    .map(|it| format!("could not check: {it}"))
-                    .collect(),
-            );
-        }
+        blocks.extend(Some(self.remarks()).filter(|it| !it.is_empty()));
         for (position, block) in blocks.iter().enumerate() {
             f.write_str(if position == 0 { "" } else { "\n" })?;
             block
@@ -274,87 +322,44 @@ impl Group {
     }
 }
 
-/// The lines of a container's output, with the values of the pod's Secrets hidden. The output is left out if one of
-/// those Secrets cannot be read, because its values then cannot be hidden.
-fn redacted(snapshot: &Snapshot, output: &Output) -> Vec<String> {
-    let ObjectRef {
-        namespace, name, ..
-    } = &output.pod;
-    let log = output
-        .log
-        .clone()
-        .and_then(|call| snapshot.call(Call::Pod(namespace.clone(), name.clone(), call)));
-    let secrets = Vec::from_iter(
-        output
-            .secrets
-            .iter()
-            .map(|name| snapshot.lookup::<Secret>(namespace, name)),
-    );
-    let Some(secrets) = secrets.into_iter().collect::<Option<Vec<_>>>() else {
-        return vec![LEFT_OUT.to_owned()];
-    };
-    let mut values = Vec::new();
-    for secret in secrets {
-        let Lookup::Found(secret) = secret else {
+/// Sorts `findings` into groups that share a cause, in the order of their first findings.
+fn by_cause(findings: Vec<Finding>) -> Vec<Vec<Finding>> {
+    let mut positions = BTreeMap::new();
+    let mut groups = Vec::<Vec<Finding>>::new();
+    for finding in findings {
+        let Cause {
+            reason,
+            object,
+            summary,
+            ..
+        } = &finding.cause;
+        let at = *positions
+            .entry((*reason, object.clone(), summary.clone()))
+            .or_insert(groups.len());
+        groups.resize_with(groups.len().max(at + 1), Vec::new);
+        groups[at].push(finding);
+    }
+    groups
+}
+
+/// Reads the output of one container for each cause, and gives all findings of that cause what the output explains.
+fn with_output(snapshot: &Snapshot, findings: Vec<Finding>) -> Vec<Finding> {
+    let mut result = Vec::new();
+    let mut read = 0;
+    for group in by_cause(findings) {
+        let with_output = group.iter().filter(|it| it.cause.output.is_some());
+        let Some(first) = with_output
+            .min_by_key(|it| it.cause.severity)
+            .filter(|_| read < DETAILED_MAX)
+        else {
+            result.extend(group);
             continue;
         };
-        for value in secret.data.iter().flat_map(|it| it.values()) {
-            // Each line of a Secret's value is searched for separately, because the tail of a log may hold only the
-            // last lines of the value.
-            values.extend(
-                String::from_utf8_lossy(&value.0)
-                    .lines()
-                    .map(|it| it.trim().to_owned()),
-            );
+        read += 1;
+        let explained = output::explain(snapshot, first.cause.clone());
+        for finding in &group {
+            result.extend(explained.iter().map(|deeper| finding.continued(deeper)));
         }
     }
-    values.retain(|it| it.len() >= SECRET_BYTES_MIN);
-    values.sort();
-    values.dedup();
-    let tail = log.filter(|it| it.is_success()).map_or("", |it| &it.body);
-    let message = if tail.contains(output.message.trim()) {
-        ""
-    } else {
-        &output.message
-    };
-    if values.len() * (message.len() + tail.len()) > SEARCHED_BYTES_MAX {
-        return vec![LEFT_OUT.to_owned()];
-    }
-    let lines = message
-        .lines()
-        .chain(tail.lines())
-        .filter(|it| !it.trim().is_empty());
-    lines
-        .map(|line| format!("| {}", hide(line, &values)))
-        .collect()
-}
-
-/// Replaces each occurrence of `values` in `line` with the marker `[secret]`. Only the original line is searched,
-/// because a value may also occur in the marker.
-fn hide(line: &str, values: &[String]) -> String {
-    let mut is_secret = vec![false; line.len()];
-    for (at, found) in values.iter().flat_map(|it| line.match_indices(it.as_str())) {
-        is_secret[at..at + found.len()].fill(true);
-    }
-    let mut shown = String::new();
-    for (at, character) in line.char_indices() {
-        if !is_secret[at] {
-            shown.push(character);
-        } else if at == 0 || !is_secret[at - 1] {
-            shown.push_str("[secret]");
-        }
-    }
-    shown
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_marker_is_not_searched_for_secrets() {
-        let values = ["hunter2", "secret", "ter22"].map(str::to_owned);
-        assert_eq!(
-            super::hide("é hunter22 secret", &values),
-            "é [secret] [secret]"
-        );
-    }
+    result
 }

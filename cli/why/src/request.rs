@@ -4,16 +4,17 @@ use std::fmt::Write;
 
 use corten_api::history;
 use corten_api::selector::FieldSelector;
-use corten_client::Object;
 use corten_client::rest::escape;
 use serde_json::json;
 
 /// The maximum number of lines and of bytes that are read from the end of a container's log.
-const LOG_TAIL: (usize, usize) = (8, 64 << 10);
+const LOG_TAIL: (usize, usize) = (40, 64 << 10);
 
 /// How many recent changes of an object are read from the history. It is enough to get past the changes of an
 /// autoscaler.
 const CHANGES_MAX: usize = 20;
+/// How many recent updates of a namespace are searched for two writers of one field. Each holds a whole object.
+const UPDATES_MAX: usize = 100;
 
 /// An API resource: its group, version, plural name and kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +48,13 @@ pub(crate) enum Call {
         namespace: String,
         resource: String,
         name: String,
+    },
+    /// Reads the newest updates of all objects in this namespace from the history, or in all namespaces if it is empty.
+    Updates(String),
+    /// A dry run that creates `pod`, which is JSON.
+    CreatePod {
+        namespace: String,
+        pod: String,
     },
 }
 
@@ -83,7 +91,7 @@ pub struct Response {
 }
 
 impl Resource {
-    pub(crate) fn of<K: Object>() -> Self {
+    pub(crate) fn of<K: k8s_openapi::Resource>() -> Self {
         Self {
             group: K::GROUP.to_owned(),
             version: K::VERSION.to_owned(),
@@ -101,6 +109,14 @@ impl Resource {
             name: String::new(),
             labels: String::new(),
             fields: String::new(),
+        }
+    }
+
+    /// A query like [`Self::query`] that fetches only the objects' metadata.
+    pub(crate) fn metadata_query(&self, namespace: &str) -> Query {
+        Query {
+            metadata_only: true,
+            ..self.query(namespace)
         }
     }
 
@@ -132,25 +148,22 @@ impl Request {
                     ),
                     _ => fields.and_equals(history::FIELD_NAME, name),
                 };
-                let changes = Resource {
-                    group: history::GROUP.to_owned(),
-                    version: history::VERSION.to_owned(),
-                    plural: if namespace.is_empty() {
-                        history::CLUSTER_CHANGES
-                    } else {
-                        history::CHANGES
-                    }
-                    .to_owned(),
-                    kind: String::new(),
+                let plural = if namespace.is_empty() {
+                    history::CLUSTER_CHANGES
+                } else {
+                    history::CHANGES
                 };
-                format!(
-                    "{}&limit={CHANGES_MAX}",
-                    Query {
-                        fields: fields.to_string(),
-                        ..changes.query(namespace)
-                    }
-                    .path()
-                )
+                changes_path(plural, namespace, &fields, CHANGES_MAX)
+            }
+            Call::Updates(namespace) => {
+                let fields = FieldSelector::equals(
+                    history::FIELD_OPERATION,
+                    history::Operation::Update.as_str(),
+                );
+                changes_path(history::CHANGES, namespace, &fields, UPDATES_MAX)
+            }
+            Call::CreatePod { namespace, .. } => {
+                format!("/api/v1/namespaces/{}/pods?dryRun=All", escape(namespace))
             }
             Call::Pod(namespace, name, call) => {
                 let pod = format!(
@@ -184,9 +197,7 @@ impl Request {
             Call::Discovery(_) => {
                 "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
             }
-            Call::Objects(_) | Call::Pod(..) | Call::Changes { .. } | Call::User => {
-                "application/json, */*"
-            }
+            _ => "application/json, */*",
         }
     }
 
@@ -196,6 +207,9 @@ impl Request {
             let review =
                 json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
             return Some(review.to_string());
+        }
+        if let Call::CreatePod { pod, .. } = &self.0 {
+            return Some(pod.clone());
         }
         let Call::Pod(namespace, name, PodCall::Evict) = &self.0 else {
             return None;
@@ -236,6 +250,8 @@ impl Request {
                 resource,
                 ..
             } => (format!("read the history of {resource}"), namespace),
+            Call::Updates(namespace) => ("read the history".to_owned(), namespace),
+            Call::CreatePod { namespace, .. } => ("create pods as a dry run".to_owned(), namespace),
             Call::Pod(namespace, _, PodCall::Log { .. }) => ("get pods/log".to_owned(), namespace),
             Call::Pod(namespace, _, PodCall::Connect(_)) => {
                 ("get pods/proxy".to_owned(), namespace)
@@ -250,6 +266,20 @@ impl Request {
             format!("{what} in namespace {namespace}")
         }
     }
+}
+
+fn changes_path(plural: &str, namespace: &str, fields: &FieldSelector, limit: usize) -> String {
+    let changes = Resource {
+        group: history::GROUP.to_owned(),
+        version: history::VERSION.to_owned(),
+        plural: plural.to_owned(),
+        kind: String::new(),
+    };
+    let query = Query {
+        fields: fields.to_string(),
+        ..changes.query(namespace)
+    };
+    format!("{}&limit={limit}", query.path())
 }
 
 impl Query {

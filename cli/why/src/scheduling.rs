@@ -13,7 +13,7 @@ use corten_scheduler::core::explain::{Reason as SchedulerReason, parse_details};
 use corten_scheduler::core::resources::Shortage;
 use corten_scheduler::core::volumes::filter::Conflict;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PodSpec};
 use serde_json::json;
 
 use self::claims::{device_claim, unusable_claims, volumes};
@@ -27,6 +27,21 @@ use crate::text::{is_name, list, or_empty, quote};
 
 pub(crate) use constraints::no_node_matches;
 pub(crate) use gang::incomplete;
+
+/// Whether neither a cordon nor a taint keeps a new pod with this spec from `node`.
+pub(crate) fn is_open_to(node: &Node, spec: &PodSpec) -> bool {
+    let Some(own) = &node.spec else {
+        return true;
+    };
+    let mut taints = own
+        .taints
+        .iter()
+        .flatten()
+        .filter(|it| it.effect != "PreferNoSchedule");
+    own.unschedulable != Some(true)
+        && taints
+            .all(|it| corten_api::rules::taint::is_tolerated(spec.tolerations.iter().flatten(), it))
+}
 
 /// The reasons for which a pod cannot be scheduled that removing another pod of the same workload would resolve, such
 /// as too few free resources or a host port that is taken.

@@ -115,7 +115,7 @@ impl Subject<'_> {
         );
         let cause = cause.fix(
             "Select its pods.",
-            self.object.kubectl("set selector", "<LABEL>=<VALUE>"),
+            self.object.change("set selector", "<LABEL>=<VALUE>"),
         );
         Some(under(
             &self.object,
@@ -168,6 +168,11 @@ impl Subject<'_> {
             "does not answer on every node",
             self.local_policy(&ready),
         ));
+        found.extend(under(
+            &self.object,
+            "has pods on a node that is down",
+            self.of_nodes(&ready),
+        ));
         if let Some(client) = self.access.client.and_then(Client::node) {
             found.extend(under(
                 &self.object,
@@ -176,6 +181,19 @@ impl Subject<'_> {
             ));
         }
         Some(found)
+    }
+
+    /// The findings of those nodes of `pods` that are gone or not ready.
+    fn of_nodes(&self, pods: &[Arc<Pod>]) -> Vec<Finding> {
+        let snapshot = self.snapshot;
+        let names = pods
+            .iter()
+            .filter_map(|it| it.spec.as_ref()?.node_name.as_deref());
+        let names = BTreeSet::from_iter(names.filter(|_| self.access.is_thorough));
+        let names = names.into_iter().take(FINDINGS_MAX);
+        names
+            .flat_map(|name| crate::node::of_ready_pod(snapshot, name))
+            .collect()
     }
 
     fn no_pods(&self, selector: &LabelMap) -> Option<Vec<Finding>> {
@@ -240,15 +258,77 @@ impl Subject<'_> {
                     ),
                 ),
             None if deleted.is_some() => cause,
-            None => cause.inspect(
-                "A Service selects only in its own namespace.",
-                format!(
-                    "{} get pods --show-labels",
-                    crate::finding::kubectl(namespace)
-                ),
-            ),
+            None => self.without_close_labels(selector, &candidates, cause),
         };
         Some(vec![cause.into()])
+    }
+
+    /// Adds to `cause` which pods have only a part of the labels of `selector`, or have them in another namespace.
+    fn without_close_labels(
+        &self,
+        selector: &LabelMap,
+        candidates: &[(ObjectRef, LabelMap)],
+        cause: Cause,
+    ) -> Cause {
+        let shared = |labels: &LabelMap| {
+            let pairs = selector
+                .iter()
+                .filter(|(key, value)| labels.get(*key) == Some(value));
+            LabelMap::from_iter(pairs.map(|(key, value)| (key.clone(), value.clone())))
+        };
+        // Pods that have one of the selector's keys with another value are another part of the application.
+        let fitting = candidates.iter().filter(|(_, labels)| {
+            selector
+                .iter()
+                .all(|(key, value)| labels.get(key).is_none_or(|it| it == value))
+        });
+        let partial = Vec::from_iter(fitting.map(|(object, labels)| (object, shared(labels))));
+        let most = partial
+            .iter()
+            .map(|(_, shared)| shared.len())
+            .max()
+            .unwrap_or(0);
+        let closest = Vec::from_iter(
+            partial
+                .iter()
+                .filter(|(_, shared)| most > 0 && shared.len() == most),
+        );
+        let show = format!(
+            "{} get pods --show-labels",
+            crate::finding::kubectl(&self.object.namespace)
+        );
+        if let Some((object, shared)) = closest.first() {
+            let mut lacking = selector.clone();
+            lacking.retain(|key, _| !shared.contains_key(key));
+            let cause = cause.evidence(format!(
+                "The pods of {object} come closest, but lack {}.",
+                text::labels(&lacking)
+            ));
+            // With fewer labels, the Service must not begin to select the pods of a second workload.
+            return match closest[..] {
+                [_] => cause.fix(
+                    "If those pods are meant, select them by the labels that they have.",
+                    self.object.json_patch(
+                        &json!([{"op": "replace", "path": "/spec/selector", "value": shared}]),
+                    ),
+                ),
+                _ => cause.inspect("Select labels that only the right pods have.", show),
+            };
+        }
+        let snapshot = self.snapshot;
+        let anywhere = snapshot
+            .quietly(|| snapshot.select_metadata(&Resource::of::<Pod>(), "", &requiring(selector)));
+        let mut others = BTreeSet::from_iter(anywhere.iter().flatten().map(|it| it.namespace()));
+        others.remove(self.object.namespace.as_str());
+        if others.is_empty() {
+            return cause.inspect("Compare the selector with the pods' labels.", show);
+        }
+        cause
+            .evidence(format!(
+                "There are such pods in namespace {}.",
+                list(others)
+            ))
+            .inspect("A Service selects only in its own namespace.", show)
     }
 
     /// The most recently deleted workload whose pods matched `selector`. Workloads whose name is in use again are
@@ -258,9 +338,9 @@ impl Subject<'_> {
         let deletions = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"]
             .map(|it| self.snapshot.changes(it, namespace, ""));
         let selected = deletions
-            .into_iter()
+            .iter()
             .flatten()
-            .flatten()
+            .flat_map(|changes| changes.iter())
             .filter_map(|change| {
                 let labels = &change.before.as_ref()?["spec"]["template"]["metadata"]["labels"];
                 let object =
@@ -377,9 +457,7 @@ impl Subject<'_> {
             let patch = json!([{"op": "replace", "path": format!("/spec/ports/{position}/port"), "value": "<PORT>"}]);
             cause.fix(
                 "Choose another port.",
-                self.object
-                    .json_patch(&patch)
-                    .replace("\"<PORT>\"", "<PORT>"),
+                self.object.json_patch(&patch).with_number("<PORT>"),
             )
         } else if NoAddress::is_about_requested(message) {
             cause.fix(
@@ -396,7 +474,7 @@ impl Subject<'_> {
             let pools = ObjectRef::new("", "ConfigMap", "kube-system", POOLS_CONFIG_MAP);
             cause.fix(
                 format!("Give the pool {pool} enough addresses."),
-                pools.kubectl("edit", ""),
+                pools.change("edit", ""),
             )
         } else {
             cause.describe(&self.object)

@@ -2,6 +2,9 @@
 //! `None`, and is recorded as missing (to be fetched) or as unchecked (failed). Invariant: `None` never means that an
 //! object does not exist.
 
+mod history;
+mod untyped;
+
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -16,16 +19,17 @@ use corten_api::rules::{MetaExt, pod_group};
 use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_client::{Object, Revision};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Event, Namespace, Pod};
+use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
-use crate::finding::{Finding, ObjectRef};
-use crate::namespace_start::NamespaceStart;
+use crate::discovery::Kinds;
+use crate::finding::{Examined, ObjectRef};
 use crate::request::{Call, PodCall, Query, Request, Resource, Response};
 use crate::text;
+
+pub(crate) use untyped::Untyped;
 
 /// Up to this age in seconds, something that is not ready counts as still starting.
 pub(crate) const STARTING_SECONDS: i64 = 120;
@@ -51,6 +55,9 @@ pub struct Snapshot {
     events: OnceLock<EventIndex>,
     /// A cache of the results of [`Self::similar`], which the rules may ask for once for each of thousands of pods.
     similar: RefCell<BTreeMap<(Query, String), Option<String>>>,
+    kinds: OnceLock<Option<Kinds>>,
+    /// The parsed responses of the history. `None` for a response that is no list of changes.
+    changes: RefCell<BTreeMap<Call, Option<Arc<[Change]>>>>,
     members: RefCell<BTreeMap<ObjectRef, Arc<[Arc<Pod>]>>>,
     /// The cached findings of running all diagnostic rules over a namespace, by namespace. Without this cache, the
     /// rules would run over all objects again each time that the report needs one more API read.
@@ -59,7 +66,7 @@ pub struct Snapshot {
 
 /// The cached result of running all rules over a namespace, from a run in which no read was missing.
 struct Survey {
-    findings: Vec<Finding>,
+    findings: Examined,
     unchecked: BTreeSet<String>,
 }
 
@@ -67,14 +74,6 @@ struct Survey {
 pub(crate) enum Lookup<T> {
     Found(T),
     Absent,
-}
-
-/// The metadata and status of an object of any kind.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Untyped {
-    pub(crate) metadata: ObjectMeta,
-    pub(crate) status: Value,
 }
 
 struct Item {
@@ -96,6 +95,8 @@ impl Snapshot {
             failures: Cell::new(0),
             events: OnceLock::new(),
             similar: RefCell::default(),
+            kinds: OnceLock::new(),
+            changes: RefCell::default(),
             members: RefCell::default(),
             surveys: RefCell::default(),
         }
@@ -137,6 +138,7 @@ impl Snapshot {
         self.responses.insert(request, response);
         self.events.take();
         self.members.take();
+        self.similar.take();
     }
 
     fn add_objects(&mut self, query: &Query, body: &str) -> serde_json::Result<()> {
@@ -221,13 +223,28 @@ impl Snapshot {
         (rule(), self.failures.get() == before)
     }
 
+    /// Runs `rule`, whose reads only add detail. A read that fails is therefore not reported as unchecked.
+    pub(crate) fn quietly<T>(&self, rule: impl FnOnce() -> T) -> T {
+        let unchecked = self.unchecked.take();
+        let failures = self.failures.get();
+        let result = rule();
+        self.unchecked.replace(unchecked);
+        self.failures.set(failures);
+        result
+    }
+
+    /// Records that `what` could not be checked, and why.
+    pub(crate) fn note_unchecked(&self, what: String) {
+        self.unchecked.borrow_mut().insert(what);
+    }
+
     /// Runs `rules` to survey a namespace, or returns the cached findings. The findings are cached once a run had no
     /// missing reads.
     pub(crate) fn surveyed<E>(
         &self,
         namespace: &str,
-        rules: impl FnOnce() -> Result<Vec<Finding>, E>,
-    ) -> Result<Vec<Finding>, E> {
+        rules: impl FnOnce() -> Result<Examined, E>,
+    ) -> Result<Examined, E> {
         if let Some(known) = self.surveys.borrow().get(namespace) {
             self.unchecked
                 .borrow_mut()
@@ -266,14 +283,18 @@ impl Snapshot {
             && !response.body.contains("pods/proxy");
         let is_known = match (response.code, &request.0) {
             (0, _) => false,
+            // Admission refuses with 403 too, and that is the answer which a dry run asks for.
+            (403, Call::CreatePod { .. }) => !response.body.contains("cannot create resource"),
             (401 | 403, _) => is_from_pod,
-            (_, Call::Pod(..)) | (404, Call::Objects(_) | Call::Changes { .. }) => true,
+            (_, Call::Pod(..) | Call::CreatePod { .. })
+            | (404, Call::Objects(_) | Call::Changes { .. }) => true,
             _ => response.is_success(),
         };
         if !is_known {
             self.failures.update(|count| count + 1);
             let why = match response.code {
                 403 => "forbidden".to_owned(),
+                404 => "this cluster does not serve it".to_owned(),
                 _ => response.message(),
             };
             self.unchecked
@@ -292,7 +313,13 @@ impl Snapshot {
                 .get(&Request(Call::Objects(query.whole(namespace))));
             response.is_some_and(Response::is_success)
         };
-        if !has("") && !has(&query.namespace) {
+        let stored = self.stored(
+            &query.resource,
+            query.metadata_only,
+            &query.namespace,
+            &query.name,
+        );
+        if stored.is_none() && !has("") && !has(&query.namespace) {
             self.call(Call::Objects(query.clone()))?;
         }
         let table = self
@@ -305,6 +332,20 @@ impl Snapshot {
             (namespace.is_empty() || key.0 == namespace) && (name.is_empty() || key.1 == name)
         });
         Some(selected.map(|(key, item)| (key.1.as_str(), item)))
+    }
+
+    /// One object, if any response so far has had it.
+    fn stored(
+        &self,
+        resource: &Resource,
+        metadata_only: bool,
+        namespace: &str,
+        name: &str,
+    ) -> Option<&Item> {
+        let mut tables = self.tables.iter();
+        let (_, table) = tables
+            .find(|((it, is_metadata), _)| it == resource && *is_metadata == metadata_only)?;
+        table.get(&(namespace.to_owned(), name.to_owned()))
     }
 
     fn typed<K: Object>(&self, query: &Query, labels: &LabelSelector) -> Option<Vec<Arc<K>>> {
@@ -434,106 +475,6 @@ impl Snapshot {
         let key = (meta.namespace().to_owned(), uid.to_owned());
         index.get(&key).map_or(&[], Vec::as_slice)
     }
-
-    /// The latest changes of an object, newest first. With an empty `name`, the latest deletions of the resource's
-    /// objects. Changes from an earlier namespace of the same name are left out.
-    pub(crate) fn changes(
-        &self,
-        resource: &str,
-        namespace: &str,
-        name: &str,
-    ) -> Option<Vec<Change>> {
-        #[derive(Deserialize)]
-        struct List {
-            items: Vec<Change>,
-        }
-        let response = self.call(Call::Changes {
-            namespace: namespace.to_owned(),
-            resource: resource.to_owned(),
-            name: name.to_owned(),
-        })?;
-        let mut changes = serde_json::from_str::<List>(&response.body).ok()?.items;
-        if !namespace.is_empty() && !changes.is_empty() {
-            // A failure to find the namespace's start is not reported. Users of a namespace often may not read the
-            // Namespace, and for such users the API server already hides the earlier changes.
-            let unchecked = self.unchecked.take();
-            let failures = self.failures.get();
-            let start = self.namespace_start(namespace).unwrap_or_default();
-            *self.unchecked.borrow_mut() = unchecked;
-            self.failures.set(failures);
-            changes.retain(|it| !start.is_after(it));
-        }
-        Some(changes)
-    }
-
-    fn namespace_start(&self, name: &str) -> Option<NamespaceStart> {
-        let changes = self.changes("namespaces", "", name).unwrap_or_default();
-        let live = self.get::<Namespace>("", name)?;
-        let review = if changes.iter().any(Change::is_by_undo) {
-            self.call(Call::User)
-        } else {
-            None
-        };
-        let review: Value = review
-            .and_then(|it| serde_json::from_str(&it.body).ok())
-            .unwrap_or_default();
-        let user = review["status"]["userInfo"]["username"]
-            .as_str()
-            .unwrap_or_default();
-        Some(NamespaceStart::of(&live.metadata, &changes, user))
-    }
-
-    /// Metadata and status of an object of any kind.
-    pub(crate) fn untyped(
-        &self,
-        resource: &Resource,
-        namespace: &str,
-        name: &str,
-    ) -> Option<Lookup<&Untyped>> {
-        let query = Query {
-            name: name.to_owned(),
-            ..resource.query(namespace)
-        };
-        let found = self.items(&query)?.next().map(|(_, item)| item.untyped());
-        Some(found.map_or(Lookup::Absent, Lookup::Found))
-    }
-
-    /// The metadata of the objects of a kind. Their other fields are not fetched.
-    pub(crate) fn metadata(
-        &self,
-        resource: &Resource,
-        namespace: &str,
-    ) -> Option<Vec<&ObjectMeta>> {
-        let query = Query {
-            metadata_only: true,
-            ..resource.query(namespace)
-        };
-        Some(
-            self.items(&query)?
-                .map(|(_, item)| &item.untyped().metadata)
-                .collect(),
-        )
-    }
-
-    /// A "Did you mean" sentence with the existing names of this resource that resemble `name`, for an object that does
-    /// not exist. `None` if there is no similar name.
-    pub(crate) fn similar(
-        &self,
-        resource: &Resource,
-        namespace: &str,
-        name: &str,
-    ) -> Option<String> {
-        let query = Query {
-            metadata_only: true,
-            ..resource.query(namespace)
-        };
-        let names = self.items(&query)?.map(|(name, _)| name);
-        let mut known = self.similar.borrow_mut();
-        known
-            .entry((query, name.to_owned()))
-            .or_insert_with(|| text::similar(name, names))
-            .clone()
-    }
 }
 
 impl Query {
@@ -567,6 +508,16 @@ pub fn last_seen(event: &Event) -> Option<Timestamp> {
         .and_then(|it| it.last_observed_time.as_ref());
     let precise = in_series.or(event.event_time.as_ref()).map(|time| time.0);
     precise.max(event.last_timestamp.as_ref().map(|time| time.0))
+}
+
+/// When an object was last written, apart from its status.
+pub(crate) fn last_written(meta: &ObjectMeta) -> Option<&Time> {
+    let entries = meta.managed_fields.iter().flatten();
+    let entries = entries.filter(|it| text::or_empty(&it.subresource) != "status");
+    entries
+        .filter_map(|it| it.time.as_ref())
+        .chain(&meta.creation_timestamp)
+        .max()
 }
 
 type EventIndex = BTreeMap<(String, String), Vec<Arc<Event>>>;

@@ -10,7 +10,7 @@ use crate::request::{Call, PodCall};
 use crate::{Question, Request, Response, Snapshot, diagnose};
 
 /// The kinds that the tests' fake API server serves: group, version, kind, and whether the kind is namespaced.
-const KINDS: [(&str, &str, &str, bool); 13] = [
+const KINDS: [(&str, &str, &str, bool); 14] = [
     ("", "v1", "Pod", true),
     ("", "v1", "Service", true),
     ("", "v1", "ConfigMap", true),
@@ -23,6 +23,7 @@ const KINDS: [(&str, &str, &str, bool); 13] = [
     ("autoscaling", "v2", "HorizontalPodAutoscaler", true),
     ("gateway.networking.k8s.io", "v1", "HTTPRoute", true),
     ("scheduling.k8s.io", "v1beta1", "PodGroup", true),
+    ("kustomize.toolkit.fluxcd.io", "v1", "Kustomization", true),
     ("example.com", "v1", "Widget", true),
 ];
 
@@ -75,7 +76,21 @@ fn respond(objects: &[Value], request: &Request) -> (u16, Value) {
             });
             (200, json!({"items": Vec::from_iter(found)}))
         }
+        Call::Updates(_) => {
+            let found = objects.iter().filter(|it| it["operation"] == "Update");
+            (200, json!({"items": Vec::from_iter(found)}))
+        }
+        Call::CreatePod { .. } => match objects.iter().find(|it| it["kind"] == "Status") {
+            Some(refusal) => (403, refusal.clone()),
+            None => (201, json!({})),
+        },
         Call::User => (201, json!({"status": {"userInfo": {"username": "ann"}}})),
+        Call::Pod(_, name, PodCall::Log { .. }) => {
+            let pod = objects
+                .iter()
+                .find(|it| it["metadata"]["name"] == *name && it["log"].is_string());
+            pod.map_or((404, json!({})), |it| (200, it["log"].clone()))
+        }
         Call::Pod(..) => (404, json!({})),
     }
 }
@@ -110,7 +125,9 @@ fn ask(question: &str, objects: &[Value], forbidden: &[&str]) -> (String, usize)
                 request,
                 Response {
                     code,
-                    body: body.to_string(),
+                    body: body
+                        .as_str()
+                        .map_or_else(|| body.to_string(), str::to_owned),
                 },
             );
             calls += 1;
@@ -161,6 +178,16 @@ fn nodes_without_encrypted_traffic_are_named() {
 #[test]
 fn causes_are_told_apart() {
     check(include_str!("tests/causes.yaml"));
+}
+
+#[test]
+fn advice_suits_the_manager_and_the_cluster() {
+    check(include_str!("tests/managers.yaml"));
+}
+
+#[test]
+fn errors_in_a_log_are_held_against_the_spec() {
+    check(include_str!("tests/logs.yaml"));
 }
 
 #[test]

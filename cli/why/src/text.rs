@@ -126,3 +126,27 @@ pub(crate) fn quote_name(name: &str) -> String {
 pub(crate) fn or_empty(field: &Option<String>) -> &str {
     field.as_deref().unwrap_or_default()
 }
+
+/// The text between the first `start` in `text` and the next `end`.
+pub(crate) fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+    Some(text.split_once(start)?.1.split_once(end)?.0)
+}
+
+/// The runs of letters, digits, dots, dashes and underscores in `text`, each with its offset in bytes. A host name or a
+/// port is one such word.
+pub(crate) fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let parts = text.split(|it: char| !it.is_ascii_alphanumeric() && !".-_".contains(it));
+    parts
+        .filter(|it| !it.is_empty())
+        .map(move |word| (word.as_ptr().addr() - text.as_ptr().addr(), word))
+}
+
+/// A number with its noun, such as `1 pod` or `2 Ingresses`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    let ending = match number {
+        1 => "",
+        _ if noun.ends_with('s') => "es",
+        _ => "s",
+    };
+    format!("{number} {noun}{ending}")
+}

@@ -2,6 +2,7 @@
 
 mod deployment;
 mod job;
+mod outdated;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,11 +94,13 @@ fn of_pods(snapshot: &Snapshot, pods: &[Arc<Pod>], owner: &ObjectMeta) -> Vec<Fi
 /// The findings for a workload that creates its pods directly: the findings of its pods, and why the `missing` pods
 /// cannot be created.
 fn of_controller(snapshot: &Snapshot, workload: &Workload, missing: i32) -> Vec<Finding> {
-    let mut found = of_pods(
-        snapshot,
-        &pods(snapshot, workload).unwrap_or_default(),
-        workload.meta(),
-    );
+    let pods = pods(snapshot, workload).unwrap_or_default();
+    let mut found = of_pods(snapshot, &pods, workload.meta());
+    match workload {
+        Workload::StatefulSet(set) => drop(outdated::stateful_set(set, &pods, &mut found)),
+        Workload::DaemonSet(set) => found.extend(outdated::daemon_set(set).map(Finding::from)),
+        _ => {}
+    }
     found.extend(refusal(snapshot, workload, missing).map(Finding::from));
     found
 }
@@ -178,6 +181,6 @@ pub(crate) fn of_owners(snapshot: &Snapshot, pods: &[Arc<Pod>]) -> Vec<Finding> 
 pub(crate) fn scaled_to_zero(object: &ObjectRef) -> Cause {
     let cause = Cause::new(Reason::ScaledToZero, object, "it is scaled to 0 replicas");
     cause
-        .fix("Scale it up.", object.kubectl("scale", "--replicas=1"))
+        .fix("Scale it up.", object.change("scale", "--replicas=1"))
         .expected()
 }

@@ -42,7 +42,8 @@ fn the_cause_of_each_broken_example_is_named_first_and_its_fix_works() -> Result
     ensure!(examples.len() >= 40, "only {} examples", examples.len());
     examples.sort_by(|a, b| a.name.cmp(&b.name));
     let admin = Shell::new(&cluster, "admin")?;
-    let is_healthy = |code, text: &str| code == 0 && text == "the cluster: no problem was found\n";
+    let is_healthy =
+        |code, text: &str| code == 0 && text.starts_with("the cluster: no problem was found\n");
     admin.until("corten why -A", is_healthy)?;
 
     // Examples that have a `cleanup` header change the whole cluster, so they run one at a time.
@@ -149,9 +150,10 @@ impl Example {
         shell.until(&works, |code, _| code != 0)?;
 
         let next = &finding["cause"]["next"];
+        let own_fix = self.header("fix").next();
         let mut command = next["command"]
             .as_str()
-            .filter(|_| next["isFix"] == true)
+            .filter(|_| next["isFix"] == own_fix.is_none())
             .context("no fix is suggested")?
             .to_owned();
         for (word, value) in self
@@ -162,6 +164,7 @@ impl Example {
             command = command.replace(&format!("<{word}>"), value);
         }
         shell.run(&command)?;
+        own_fix.map(|script| shell.run(script)).transpose()?;
         shell.until(&works, |code, _| code == 0)?;
         Ok(question)
     }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::json;
 
 use super::{PULL_SECONDS, Subject, is_creating};
-use crate::finding::{Cause, ObjectRef, kubectl};
+use crate::finding::{Cause, Command, ObjectRef, kubectl};
 use crate::reason::Reason;
 use crate::request::Resource;
 use crate::text::{list, or_empty, quote, quote_name};
@@ -159,7 +159,7 @@ fn unreachable_registry(subject: &Subject<'_>, image: &str) -> Cause {
 }
 
 /// The command that gives the container another image.
-fn set_image(subject: &Subject<'_>) -> String {
+fn set_image(subject: &Subject<'_>) -> Command {
     let short = subject
         .case
         .owner
@@ -193,11 +193,12 @@ fn credentials(subject: &Subject<'_>, image: &str, were_refused: bool) -> Cause 
         return match names[..] {
             [name] => cause.fix(
                 "Replace them.",
-                format!(
+                Command::from(format!(
                     "{} --dry-run=client -o json | {} replace -f -",
                     create(name),
                     kubectl(namespace)
-                ),
+                ))
+                .changing(&ObjectRef::named::<Secret>(namespace, name)),
             ),
             _ => cause.describe(&case.object),
         };
@@ -230,10 +231,7 @@ fn credentials(subject: &Subject<'_>, image: &str, were_refused: bool) -> Cause 
         )
         .fix(
             "Check the name. If it is right, give the pods credentials.",
-            format!(
-                "{} && {}",
-                create(PULL_SECRET),
-                case.owner.patch(json!({"imagePullSecrets": all}))
-            ),
+            Command::from(create(PULL_SECRET))
+                .then(case.owner.patch(json!({"imagePullSecrets": all}))),
         )
 }

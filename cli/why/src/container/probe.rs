@@ -139,6 +139,10 @@ fn failure(subject: &Subject<'_>, kind: Kind) -> Option<(Cause, bool)> {
         let command = patch(json!({"exec": {"command": ["<COMMAND>"]}}));
         return Some((cause.fix(advice, command), true));
     }
+    // The log may say why the program does not answer. That of a killed container is the previous run's.
+    let message = if probe.exec.is_some() { got } else { "" };
+    let previous = kind != Kind::Readiness && subject.status.restart_count > 0;
+    let cause = subject.with_output(cause, message, Some(previous));
     Some((more_time(subject, kind, probe, got, cause), false))
 }
 

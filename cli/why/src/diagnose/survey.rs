@@ -6,25 +6,30 @@ use corten_api::rules::gateway::route::Route;
 use corten_client::Object;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service,
+    ConfigMap, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
 };
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 
+use super::coverage::PROGRAMS;
 use super::{Error, unreadable};
-use crate::finding::{Finding, ObjectRef, Severity, under};
-use crate::owner::{Owner, Workload};
+use crate::finding::{Examined, Finding, ObjectRef, under};
+use crate::owner::Workload;
+use crate::request::Resource;
 use crate::service::Access;
 use crate::snapshot::Snapshot;
-use crate::{autoscaler, claim, deletion, drain, ingress, node, pod, service, workload};
+use crate::text::count;
+use crate::{
+    autoscaler, claim, custom, deletion, drain, ingress, node, pod, release, service, webhook,
+    workload, writers,
+};
 
-/// Finds the problems of `namespace`, or of the whole cluster if `namespace` is empty. Findings that are expected or
-/// past are left out.
-pub(super) fn survey(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error> {
+/// Finds the problems of `namespace`, or of the whole cluster if `namespace` is empty.
+pub(super) fn survey(snapshot: &Snapshot, namespace: &str) -> Result<Examined, Error> {
     snapshot.surveyed(namespace, || run_rules(snapshot, namespace))
 }
 
-fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error> {
+fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Examined, Error> {
     let workloads = Workload::topmost(snapshot, namespace);
     let pods = snapshot.list::<Pod>(namespace);
     let claims = snapshot.list::<PersistentVolumeClaim>(namespace);
@@ -37,6 +42,9 @@ fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error
     );
     let autoscalers = snapshot.list::<HorizontalPodAutoscaler>(namespace);
     snapshot.list::<NetworkPolicy>(namespace);
+    snapshot.metadata(&Resource::of::<ConfigMap>(), namespace);
+    snapshot.metadata(&Resource::of::<Secret>(), namespace);
+    let extensions = extensions(snapshot, namespace);
     let is_cluster = namespace.is_empty();
     let nodes = is_cluster.then(|| snapshot.list::<Node>("")).flatten();
     let api_services = is_cluster
@@ -67,18 +75,77 @@ fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error
     found.extend(each(&services, |service| {
         service::findings(snapshot, service, Access::default())
     }));
-    found.extend(each(&ingresses, |ingress| {
-        ingress::findings(snapshot, ingress, false)
-    }));
-    found.extend(each(&ingresses, |it| deleted(snapshot, &**it)));
+    found.extend(each(&ingresses, |it| of_ingress(snapshot, it)));
     found.extend(
         routes
             .iter()
             .flat_map(|it| ingress::route(snapshot, it, false)),
     );
     found.extend(each(&autoscalers, |it| autoscaler::findings(snapshot, it)));
-    found.retain(|it| it.cause.severity == Severity::Problem);
-    Ok(found)
+    found.extend(extensions.findings);
+    let counts = [
+        (length(&nodes), "node"),
+        (workloads.len(), "workload"),
+        (length(&pods), "pod"),
+        (length(&claims), "claim"),
+        (length(&services), "Service"),
+        (length(&ingresses), "Ingress"),
+        (routes.len(), "route"),
+        (length(&autoscalers), "autoscaler"),
+    ];
+    let mut checked = counted(&counts);
+    checked.extend(extensions.checked);
+    Ok(Examined {
+        findings: found,
+        checked,
+        beyond: extensions.beyond,
+    })
+}
+
+/// Runs the rules for what tools add to a cluster: Helm releases, custom objects, webhooks, and their writes.
+fn extensions(snapshot: &Snapshot, namespace: &str) -> Examined {
+    let releases = release::all(snapshot, namespace).unwrap_or_default();
+    let mut webhooks = webhook::all(snapshot).unwrap_or_default();
+    webhooks.retain(|it| it.applies_to(snapshot, namespace));
+    let contested = writers::survey(snapshot, namespace);
+    let (of_customs, customs) = custom::survey(snapshot, namespace);
+    let (in_cluster, outside): (Vec<_>, Vec<_>) = webhooks.iter().partition(|it| it.has_service());
+    let mut examined = Examined {
+        findings: Vec::new(),
+        checked: counted(&[
+            (releases.len(), "Helm release"),
+            (customs, "custom object"),
+            (in_cluster.len(), "webhook"),
+        ]),
+        beyond: vec![PROGRAMS.to_owned()],
+    };
+    examined
+        .beyond
+        .extend(counted(&[(outside.len(), "external webhook")]));
+    examined
+        .checked
+        .extend(contested.is_some().then(|| "recent changes".to_owned()));
+    examined
+        .findings
+        .extend(in_cluster.iter().flat_map(|it| it.findings(snapshot)));
+    examined.findings.extend(
+        releases
+            .iter()
+            .flat_map(|(release, revisions)| release.findings(snapshot, revisions)),
+    );
+    examined.findings.extend(of_customs);
+    examined.findings.extend(contested.into_iter().flatten());
+    examined
+}
+
+fn length<K>(objects: &Option<Vec<K>>) -> usize {
+    objects.as_ref().map_or(0, Vec::len)
+}
+
+/// A phrase such as `3 pods` for each number that is not zero.
+fn counted(counts: &[(usize, &str)]) -> Vec<String> {
+    let present = counts.iter().filter(|(number, _)| *number > 0);
+    present.map(|(number, noun)| count(*number, noun)).collect()
 }
 
 fn each<K>(objects: &Option<Vec<Arc<K>>>, rule: impl Fn(&Arc<K>) -> Vec<Finding>) -> Vec<Finding> {
@@ -90,11 +157,19 @@ fn each<K>(objects: &Option<Vec<Arc<K>>>, rule: impl Fn(&Arc<K>) -> Vec<Finding>
 fn outside_workloads(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
     // The rules for a workload do not cover the pods that are terminating after a scale-down or a deletion.
     let is_leaving = pod.metadata.deletion_timestamp.is_some();
-    let is_well = || pod::is_well(pod) && crate::nfs::outage(snapshot, pod).is_none();
-    if !is_leaving && (is_well() || Owner::of_pod(snapshot, pod).workload.is_some()) {
+    let controller = ObjectRef::controller_of(&pod.metadata);
+    if !is_leaving && controller.is_some_and(|it| Workload::get(snapshot, &it).is_some()) {
         return Vec::new();
     }
     pod::findings(snapshot, pod)
+}
+
+fn of_ingress(snapshot: &Snapshot, object: &Arc<Ingress>) -> Vec<Finding> {
+    [
+        ingress::findings(snapshot, object, false),
+        deleted(snapshot, &**object),
+    ]
+    .concat()
 }
 
 pub(super) fn of_node(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {

@@ -10,7 +10,7 @@ use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use serde_json::json;
 
 use super::resources::amount;
-use crate::finding::{Cause, Finding, ObjectRef, kubectl, under};
+use crate::finding::{Cause, Command, Finding, ObjectRef, kubectl, under};
 use crate::owner::Case;
 use crate::reason::Reason;
 use crate::request::Resource;
@@ -266,7 +266,7 @@ fn mismatch(group: &ObjectRef, evidence: String) -> Cause {
         )
 }
 
-fn lower(group: &ObjectRef, min_count: usize) -> String {
+fn lower(group: &ObjectRef, min_count: usize) -> Command {
     group.patch(&json!({"spec": {"schedulingPolicy": {"gang": {"minCount": min_count}}}}))
 }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Container;
 use serde_json::json;
 
 use super::Details;
-use crate::finding::{Cause, KUBECTL};
+use crate::finding::{Cause, Command, KUBECTL};
 use crate::owner::{Case, Owner, containers};
 use crate::reason::Reason;
 use crate::text::list;
@@ -130,7 +130,7 @@ pub(super) fn host_ports(
 
 /// Adds a next step to `cause`: scaling down to the replicas that fit if that is possible, or else the command `drop`,
 /// which removes the constraint.
-pub(super) fn fewer(owner: &Owner, cause: Cause, drop: Option<String>) -> Cause {
+pub(super) fn fewer(owner: &Owner, cause: Cause, drop: Option<Command>) -> Cause {
     match (owner.scale_to_available(), drop) {
         (Some(command), _) => cause.fix("Add nodes, or keep to the replicas that fit.", command),
         (None, Some(command)) => cause.fix("Add a node, or do without this constraint.", command),

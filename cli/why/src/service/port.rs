@@ -98,8 +98,7 @@ fn retarget(subject: &Subject<'_>, port: &ServicePort, pod: &Pod, cause: Cause) 
         .find(|it| Some(it.container_port) != target(port, pod));
     let other = other.map_or(json!("<PORT>"), |it| json!(it.container_port));
     let patch = json!({"spec": {"ports": [{"port": port.port, "targetPort": other}]}});
-    // The quotes around the placeholder are removed, so that the user can fill in a JSON number.
-    let command = subject.object.patch(&patch).replace("\"<PORT>\"", "<PORT>");
+    let command = subject.object.patch(&patch).with_number("<PORT>");
     cause
         .evidence(format!("The pods declare the ports: {shown}."))
         .fix("Target the port that the program listens on.", command)

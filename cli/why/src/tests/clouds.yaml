@@ -129,3 +129,19 @@
   status:
     nominatedNodeName: h2
     conditions: [{type: PodScheduled, status: "False", message: "0/1 nodes are available: 1 Insufficient cpu."}]
+
+# The machine is back, and the taint that released its pods is still there.
+# ask: node/h1
+# says: still has the taint node.kubernetes.io/out-of-service
+- kind: Node
+  metadata: {name: h1}
+  spec: {taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]}
+  status: {conditions: [{type: Ready, status: "True"}]}
+
+# The cloud has deleted the Node, and its pod is still Ready.
+# ask: pod/web
+# says: the node h1 does not exist
+- kind: Pod
+  metadata: {name: web}
+  spec: {nodeName: h1, containers: []}
+  status: {phase: Running, conditions: [{type: Ready, status: "True"}]}

@@ -52,3 +52,4 @@
     conditions: [{type: Ready, status: "True"}]
     containerStatuses:
     - {name: a, ready: true, restartCount: 3, state: {running: {}}, lastState: {terminated: {exitCode: 2, finishedAt: "2026-01-01T11:10:00Z"}}}
+- {kind: Node, metadata: {name: h1}, status: {conditions: [{type: Ready, status: "True"}]}}

@@ -60,6 +60,7 @@
 # ask: pod/db-0
 # says: set resources statefulset/db
 # never says: delete
+- {kind: Node, metadata: {name: h1}, status: {conditions: [{type: Ready, status: "True"}]}}
 - kind: Pod
   metadata: {name: db-0, ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db, uid: db, controller: true}]}
   spec: {nodeName: h1, containers: [{name: a}]}

@@ -6,16 +6,16 @@ use corten_api::rules::pod::is_active;
 use corten_api::rules::resources::{Field, desired};
 use corten_api::rules::{MetaExt, conditions};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use serde_json::json;
 
 use super::{is_controlled_by, is_explained, of_pods, pods, refusal};
 use crate::finding::{Cause, Finding, ObjectRef, Severity};
 use crate::owner::{Replicas, Workload};
 use crate::reason::Reason;
-use crate::scheduling;
 use crate::snapshot::Snapshot;
 use crate::text::or_empty;
+use crate::{creation, scheduling};
 
 const REVISION: &str = corten_api::rules::keys::DEPLOYMENT_REVISION;
 
@@ -65,10 +65,12 @@ pub(super) fn deployment(
         symptom.push_str(", and its rollout has not finished");
         found
             .iter_mut()
-            .for_each(|it| in_rollout(it, deployment, serving));
+            .for_each(|it| in_rollout(snapshot, it, deployment, serving, &pods));
     }
     for set in &old {
         let mut earlier = of_pods(snapshot, &pods, &set.metadata);
+        // The rollout replaces these pods anyway.
+        earlier.retain(|it| it.cause.reason != Reason::StaleConfiguration);
         // If an old ReplicaSet has only terminated pods left, its findings count as past. The new template may have
         // fixed what made those pods fail.
         if !pods.iter().any(|pod| {
@@ -100,7 +102,7 @@ fn with_progress(
     let progress = conditions::find(status.conditions.iter().flatten(), "Progressing");
     if deployment.spec.paused == Some(true) && is_behind {
         let cause = Cause::new(Reason::Paused, &object, "its rollout is paused")
-            .fix("Resume it.", object.kubectl("rollout resume", ""));
+            .fix("Resume it.", object.change("rollout resume", ""));
         found.insert(0, cause.expected().into());
     } else if let Some(progress) =
         progress.filter(|it| or_empty(&it.reason) == "ProgressDeadlineExceeded")
@@ -137,20 +139,16 @@ fn with_progress(
 
 /// Adjusts the advice in `finding`, a problem of a Deployment's new pods, for a rollout in which the pods of the
 /// previous ReplicaSet `old` still serve.
-fn in_rollout(finding: &mut Finding, deployment: &Deployment, old: &ReplicaSet) {
+fn in_rollout(
+    snapshot: &Snapshot,
+    finding: &mut Finding,
+    deployment: &Deployment,
+    old: &ReplicaSet,
+    pods: &[Arc<Pod>],
+) {
     let object = ObjectRef::of(deployment);
     let cause = finding.cause.clone();
-    let requests = |template: Option<&PodTemplateSpec>| {
-        template.and_then(|it| it.spec.as_ref()).map(|spec| {
-            Vec::from_iter(
-                desired(spec, Field::Requests)
-                    .into_iter()
-                    .map(|(name, amount)| (name.to_owned(), amount)),
-            )
-        })
-    };
     let spec = &deployment.spec;
-    let is_same_size = requests(Some(&spec.template)) == requests(old.spec.template.as_ref());
     let is_whole = deployment
         .status
         .as_ref()
@@ -163,17 +161,23 @@ fn in_rollout(finding: &mut Finding, deployment: &Deployment, old: &ReplicaSet) 
         .annotation(REVISION)
         .and_then(|it| it.parse::<u64>().ok())
         .unwrap_or(0);
-    let undo = object.kubectl("rollout undo", &format!("--to-revision={revision}"));
-    finding.cause = if lacks_room && is_same_size && is_whole {
+    let mut undo = object.change("rollout undo", &format!("--to-revision={revision}"));
+    undo.effect.is_rollback = true;
+    finding.cause = if lacks_room && is_whole && fits_in_place(snapshot, deployment, old, pods) {
         let patch =
             json!({"spec": {"strategy": {"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}}});
+        let advice = if spec.replicas.unwrap_or(1) == 1 {
+            "Make room, or let the old pod go first. No pod then serves until the new one is ready."
+        } else {
+            "Let an old pod go first."
+        };
         Cause::new(
             Reason::NoRoomForSurge,
             &object,
             "there is no room for a new pod while all the old ones run",
         )
         .evidence(format!("For the new pod, {}.", cause.summary))
-        .fix("Let an old pod go first.", object.patch(&patch))
+        .fix(advice, object.patch(&patch).replacing(&object))
     } else if cause.next.as_ref().is_some_and(|it| it.is_fix) || cause.severity != Severity::Problem
     {
         cause
@@ -183,4 +187,47 @@ fn in_rollout(finding: &mut Finding, deployment: &Deployment, old: &ReplicaSet) 
             undo,
         )
     };
+}
+
+/// Whether a new pod of `deployment` is known to fit into the room that a pod of the ReplicaSet `old` leaves, both in
+/// the quotas and on that pod's node.
+fn fits_in_place(
+    snapshot: &Snapshot,
+    deployment: &Deployment,
+    old: &ReplicaSet,
+    pods: &[Arc<Pod>],
+) -> bool {
+    let new_spec = deployment.spec.template.spec.as_ref();
+    let old_spec = old.spec.template.as_ref().and_then(|it| it.spec.as_ref());
+    let Some((new_spec, old_spec)) = new_spec.zip(old_spec) else {
+        return false;
+    };
+    let is_same_size = [Field::Requests, Field::Limits].into_iter().all(|field| {
+        desired(new_spec, field)
+            .into_iter()
+            .eq(desired(old_spec, field))
+    });
+    let placement = |spec: &PodSpec| {
+        json!([
+            spec.node_selector,
+            spec.affinity,
+            spec.tolerations,
+            spec.topology_spread_constraints,
+            spec.runtime_class_name
+        ])
+    };
+    // A node that was cordoned or tainted after the old pod came takes no new one. A user who may not read Nodes gets
+    // the advice all the same, and the report names the nodes as unchecked.
+    let takes_pods = |pod: &Arc<Pod>| {
+        let name = pod.spec.as_ref().map_or("", |it| or_empty(&it.node_name));
+        let node = snapshot.get::<Node>("", name);
+        node.is_none_or(|node| scheduling::is_open_to(&node, new_spec))
+    };
+    let mut old_pods = pods
+        .iter()
+        .filter(|it| is_controlled_by(&it.metadata, &old.metadata));
+    is_same_size
+        && placement(new_spec) == placement(old_spec)
+        && old_pods.all(takes_pods)
+        && creation::overdrawn_quota(snapshot, deployment.metadata.namespace()).is_none()
 }

@@ -1,0 +1,573 @@
+//! Explains errors about files: which volume the path is on, and what keeps the container from using it there.
+
+use corten_api::rules::storage::{claim, format_size, pod_claims};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume, VolumeMount};
+use serde_json::{Value, json};
+
+use super::{Failure, has_any};
+use crate::environment::{Mount, mounts};
+use crate::finding::{Cause, Command, ObjectRef};
+use crate::reason::Reason;
+use crate::text::{list, or_empty, similar};
+
+/// The directories in which an image has its programs and their libraries.
+const SYSTEM_DIRECTORIES: [&str; 9] = [
+    "/bin",
+    "/sbin",
+    "/usr",
+    "/usr/bin",
+    "/usr/sbin",
+    "/usr/local/bin",
+    "/lib",
+    "/lib64",
+    "/usr/lib",
+];
+/// The mode of the files from a ConfigMap or Secret, unless the volume has a `defaultMode`.
+const DEFAULT_MODE: i32 = 0o644;
+/// The most files for which a fix with one mount for each file is suggested.
+const FILE_MOUNTS_MAX: usize = 4;
+
+/// A path in an error, with the mount that it is on.
+struct Place<'a> {
+    failure: &'a Failure<'a>,
+    path: &'a str,
+    mount: Option<Mount<'a>>,
+}
+
+/// Finds the cause for an error about a file in `line`. `lower` is that line in lower case.
+pub(super) fn cause(failure: &Failure<'_>, line: &str, lower: &str) -> Option<Cause> {
+    let is_denied = has_any(
+        lower,
+        &[
+            "permission denied",
+            "eacces",
+            "not permitted",
+            "not writable",
+            "not writeable",
+        ],
+    );
+    if is_denied && let Some(cause) = privileges(failure, lower) {
+        return Some(cause);
+    }
+    let tokens = line.split(|it: char| it.is_whitespace() || "\"'`‘’“”()[]<>,:;=".contains(it));
+    // `$PATH` in the runtime's message and URLs are no paths.
+    let paths = tokens.filter(|it| it.len() > 1 && it.starts_with('/') && !it.starts_with("//"));
+    let path = paths
+        .map(|it| it.trim_end_matches(['/', '.']))
+        .next_back()
+        .unwrap_or_default();
+    let on_it = mounts(failure.case.spec, failure.container).filter(|it| it.below(path).is_some());
+    let place = Place {
+        failure,
+        path,
+        mount: on_it.max_by_key(|it| it.path().len()),
+    };
+    if has_any(
+        lower,
+        &["lost+found", "is not empty", "directory has files in it"],
+    ) {
+        place.not_empty()
+    } else if has_any(lower, &["no space left", "enospc"]) {
+        place.full()
+    } else if has_any(
+        lower,
+        &[
+            "no such file",
+            "not found",
+            "enoent",
+            "does not exist",
+            "can't open",
+        ],
+    ) && !is_denied
+    {
+        place.missing()
+    } else if path.is_empty() {
+        None
+    } else if has_any(lower, &["read-only file system", "erofs"]) {
+        place.read_only()
+    } else if has_any(lower, &["is a directory", "eisdir"]) {
+        place.directory()
+    } else {
+        place.denied(lower).filter(|_| is_denied)
+    }
+}
+
+/// Returns a cause if the denied call is not about a file's permissions, but needs a privilege that the container lacks.
+fn privileges(failure: &Failure<'_>, lower: &str) -> Option<Cause> {
+    let name = &failure.container.name;
+    let context = failure.container.security_context.as_ref();
+    let capabilities = context
+        .and_then(|it| it.capabilities.clone())
+        .unwrap_or_default();
+    let lacks = |capability: &str| {
+        let has =
+            |list: &Option<Vec<String>>, wanted: &str| list.iter().flatten().any(|it| it == wanted);
+        (has(&capabilities.drop, "ALL") || has(&capabilities.drop, capability))
+            && !has(&capabilities.add, capability)
+    };
+    if has_any(lower, &["bind", "listen", "make_sock"]) && !lower.contains(".sock") {
+        let sysctls = failure
+            .case
+            .spec
+            .security_context
+            .as_ref()
+            .and_then(|it| it.sysctls.clone());
+        let mut sysctls = Vec::from_iter(sysctls.into_iter().flatten().map(|it| json!(it)));
+        sysctls.push(json!({"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}));
+        let cause = failure.cause(
+            Reason::MissingPrivilege,
+            format!("{name} may not listen on a port below 1024"),
+        );
+        let patch = failure
+            .case
+            .owner
+            .patch(json!({"securityContext": {"sysctls": sysctls}}));
+        let is_limited = user(failure).is_some() || lacks("NET_BIND_SERVICE");
+        return is_limited.then(|| match failure.case.spec.host_network {
+            Some(true) => cause.fix(
+                "Let it listen on a higher port.",
+                failure.case.owner.object.change("edit", ""),
+            ),
+            _ => cause.fix(
+                "Let it listen on a higher port, or open the low ports to every user of this pod.",
+                patch,
+            ),
+        });
+    }
+    let calls = [
+        ("chown", "CHOWN"),
+        ("changing ownership", "CHOWN"),
+        ("setuid", "SETUID"),
+        ("setgid", "SETGID"),
+        ("setgroups", "SETGID"),
+        ("chroot", "SYS_CHROOT"),
+    ];
+    let (_, capability) = calls.into_iter().find(|(call, capability)| {
+        lower.contains(call) && lacks(capability) && user(failure).is_none()
+    })?;
+    let mut added = capabilities.add.clone().unwrap_or_default();
+    added.push(capability.to_owned());
+    let cause = failure.cause(
+        Reason::MissingPrivilege,
+        format!("{name} needs the capability {capability}, which its securityContext drops"),
+    );
+    let patch = patch(
+        failure,
+        json!({"securityContext": {"capabilities": {"add": added}}}),
+    );
+    Some(cause.fix(
+        "Run the image as its final user from the start, or give the capability back.",
+        patch,
+    ))
+}
+
+/// The user other than root that the pod's spec gives the container.
+fn user(failure: &Failure<'_>) -> Option<i64> {
+    let own = failure
+        .container
+        .security_context
+        .as_ref()
+        .and_then(|it| it.run_as_user);
+    own.or(failure
+        .case
+        .spec
+        .security_context
+        .as_ref()
+        .and_then(|it| it.run_as_user))
+        .filter(|it| *it != 0)
+}
+
+fn patch(failure: &Failure<'_>, fields: Value) -> Command {
+    failure
+        .case
+        .owner
+        .patch_container(failure.case.spec, failure.container, fields)
+}
+
+/// The mode of the files in a volume of a ConfigMap or Secret, and the volume's field that sets it.
+fn file_mode(volume: &Volume) -> Option<(&'static str, i32)> {
+    let (field, mode) = match (&volume.config_map, &volume.secret) {
+        (Some(source), _) => ("configMap", source.default_mode),
+        (_, Some(source)) => ("secret", source.default_mode),
+        _ => return None,
+    };
+    Some((field, mode.unwrap_or(DEFAULT_MODE)))
+}
+
+/// The cause for a script in `volume` whose `mode` lets nobody execute it. The fix lets its readers do that.
+fn not_executable(failure: &Failure<'_>, volume: &str, field: &str, mode: i32) -> Cause {
+    let summary = format!(
+        "the files of the volume {volume} have the mode {mode:04o}, and are not executable"
+    );
+    let executable = mode | (mode & 0o444) >> 2;
+    let patch = json!({"volumes": [{"name": volume, field: {"defaultMode": executable}}]});
+    failure
+        .cause(Reason::CommandNotExecutable, summary)
+        .fix("Make them executable.", failure.case.owner.patch(patch))
+}
+
+impl Place<'_> {
+    fn name(&self) -> &str {
+        &self.failure.container.name
+    }
+
+    fn files(&self, mount: &Mount<'_>) -> Option<Vec<String>> {
+        mount.files(self.failure.case.snapshot, self.failure.namespace())
+    }
+
+    fn edit(&self) -> Command {
+        self.failure.case.owner.object.change("edit", "")
+    }
+
+    /// A command that replaces `mount` with `others`.
+    fn remount(&self, mount: &Mount<'_>, others: impl IntoIterator<Item = VolumeMount>) -> Command {
+        let mut entries = vec![json!({"mountPath": mount.mount.mount_path, "$patch": "delete"})];
+        entries.extend(others.into_iter().map(|it| json!(it)));
+        patch(self.failure, json!({"volumeMounts": entries}))
+    }
+
+    fn missing(&self) -> Option<Cause> {
+        let failure = self.failure;
+        let is_command = failure.reason == Reason::CommandNotFound;
+        let mut all = mounts(failure.case.spec, failure.container);
+        let over_programs = all.find(|it| is_command && SYSTEM_DIRECTORIES.contains(&it.path()));
+        let Some(mount) = self.mount.or(over_programs) else {
+            return self.mounted_elsewhere();
+        };
+        let volume = &mount.volume.name;
+        let files = self.files(&mount);
+        let wanted = mount.below(self.path).unwrap_or_default();
+        if mount.mount.sub_path.is_some() || files.iter().flatten().any(|it| it == wanted) {
+            return None;
+        }
+        let hint = files
+            .as_ref()
+            .filter(|_| !is_command)
+            .and_then(|it| similar(wanted, it.iter().map(String::as_str)));
+        if hint.is_some() {
+            let summary = format!(
+                "the volume {volume} at {} has no file {wanted}",
+                mount.path()
+            );
+            let advice = "Each key is a file of the same name. Correct the key, or the path that the program reads.";
+            return Some(
+                failure
+                    .cause(Reason::MissingKey, summary)
+                    .lines(hint)
+                    .fix(advice, self.edit()),
+            );
+        }
+        let summary = format!(
+            "the volume {volume} hides the image's directory {}",
+            mount.path()
+        );
+        let cause = failure.cause(Reason::MountHidesFiles, summary);
+        Some(match files {
+            Some(files) if files.len() <= FILE_MOUNTS_MAX => {
+                let each = files.iter().map(|file| VolumeMount {
+                    mount_path: format!("{}/{file}", mount.path()),
+                    sub_path: Some(file.clone()),
+                    ..mount.mount.clone()
+                });
+                let cause = cause.evidence(format!("It has only these files: {}.", list(&files)));
+                cause.fix(
+                    "Mount each file by itself, with subPath. A change then needs a restart.",
+                    self.remount(&mount, each),
+                )
+            }
+            // The program itself may have failed to create the file on a volume that it writes to.
+            None if !is_command
+                && mount.volume.empty_dir.is_none()
+                && mount.volume.projected.is_none() =>
+            {
+                return None;
+            }
+            _ => cause.fix(
+                "If the image has the missing file, mount the volume on a directory of its own.",
+                self.edit(),
+            ),
+        })
+    }
+
+    /// Returns a cause if a mounted ConfigMap or Secret has a file of the missing name, but at another path.
+    fn mounted_elsewhere(&self) -> Option<Cause> {
+        let failure = self.failure;
+        let file = self.path.rsplit('/').next()?;
+        let has_it = |mount: &Mount<'_>| {
+            self.files(mount)
+                .is_some_and(|files| files.iter().any(|it| it == file))
+        };
+        let mount = mounts(failure.case.spec, failure.container).find(has_it)?;
+        let summary = format!(
+            "{} reads {}, but that file is mounted at {}",
+            self.name(),
+            self.path,
+            mount.path()
+        );
+        let added = json!({"name": mount.volume.name, "mountPath": self.path, "subPath": file});
+        let command = patch(failure, json!({"volumeMounts": [added]}));
+        Some(failure.cause(Reason::WrongMountPath, summary).fix(
+            "Mount it where the program looks, or tell the program.",
+            command,
+        ))
+    }
+
+    fn directory(&self) -> Option<Cause> {
+        let mount = self.mount.filter(|it| it.path() == self.path)?;
+        let files = self.files(&mount)?;
+        let volume = &mount.volume.name;
+        let (summary, meant) = match &mount.mount.sub_path {
+            Some(path) if files.contains(path) => return None,
+            Some(path) => (
+                format!(
+                    "the subPath {path} is no file of the volume {volume}, so the node has made a directory"
+                ),
+                path.as_str(),
+            ),
+            None => (
+                format!(
+                    "the volume {volume} is a directory at {}, and not a file",
+                    self.path
+                ),
+                self.path.rsplit('/').next()?,
+            ),
+        };
+        let nearest = crate::text::nearest(meant, files.iter().map(String::as_str))
+            .first()
+            .map(|it| (*it).to_owned());
+        let file = files
+            .iter()
+            .find(|it| *it == meant || files.len() == 1)
+            .cloned()
+            .or(nearest);
+        let entry = json!({"mountPath": mount.mount.mount_path, "subPath": file.as_deref().unwrap_or("<FILE>")});
+        let cause = self
+            .failure
+            .cause(Reason::WrongMountPath, summary)
+            .evidence(format!("Its files: {}.", list(&files)));
+        Some(cause.fix(
+            "Name one of its files as subPath.",
+            patch(self.failure, json!({"volumeMounts": [entry]})),
+        ))
+    }
+
+    fn read_only(&self) -> Option<Cause> {
+        let failure = self.failure;
+        let cause = |why: String| {
+            failure.cause(
+                Reason::ReadOnlyPath,
+                format!("{} writes to {}, but {why}", self.name(), self.path),
+            )
+        };
+        let Some(mount) = self.mount else {
+            failure
+                .container
+                .security_context
+                .as_ref()?
+                .read_only_root_filesystem
+                .filter(|it| *it)?;
+            return Some(
+                self.with_empty_dir(cause("its root file system is read-only".to_owned())),
+            );
+        };
+        let volume = mount.volume;
+        if !mount.sources("").is_empty()
+            || volume.projected.is_some()
+            || volume.downward_api.is_some()
+        {
+            let cause = cause(format!(
+                "the volume {} is from a ConfigMap or Secret, and so read-only",
+                volume.name
+            ));
+            return Some(cause.fix("Copy its files into an emptyDir with an init container, or let the program write elsewhere.", self.edit()));
+        }
+        let is_claimed_so = volume
+            .persistent_volume_claim
+            .as_ref()
+            .is_some_and(|it| it.read_only == Some(true));
+        (mount.mount.read_only == Some(true) || is_claimed_so).then(|| {
+            cause(format!("the volume {} is mounted read-only", volume.name)).fix(
+                "If it may change those files, remove `readOnly`.",
+                self.edit(),
+            )
+        })
+    }
+
+    /// Adds a fix to `cause` that puts an empty volume under the path.
+    fn with_empty_dir(&self, cause: Cause) -> Cause {
+        let parent = self.path.rsplit_once('/').map_or("", |(parent, _)| parent);
+        let directory = if parent.is_empty() { self.path } else { parent };
+        let is_scratch = ["/tmp", "/run", "/var/", "/."]
+            .iter()
+            .any(|it| directory.starts_with(it))
+            || parent.is_empty();
+        if !is_scratch {
+            // An empty volume there would hide files that the program needs.
+            return cause.fix("Give it a volume to write to.", self.edit());
+        }
+        let name = format!(
+            "scratch{}",
+            directory
+                .to_lowercase()
+                .replace(|it: char| !it.is_ascii_alphanumeric(), "-")
+        );
+        let name = format!("{name:.60}").trim_end_matches('-').to_owned();
+        let case = self.failure.case;
+        let mut spec = crate::owner::container_patch(
+            case.spec,
+            self.failure.container,
+            json!({"volumeMounts": [{"name": name, "mountPath": directory}]}),
+        );
+        spec["volumes"] = json!([{"name": name, "emptyDir": {}}]);
+        cause.fix(
+            format!("Give it an emptyDir at {directory}. What it writes there goes with the pod."),
+            case.owner.patch(spec),
+        )
+    }
+
+    fn denied(&self, lower: &str) -> Option<Cause> {
+        let failure = self.failure;
+        let case = failure.case;
+        let who = user(failure).map_or("the image's user".to_owned(), |user| {
+            format!("the user {user}")
+        });
+        let cause = |why: String| {
+            failure.cause(
+                Reason::FilePermissions,
+                format!("{} runs as {who}, {why}", self.name()),
+            )
+        };
+        let Some(mount) = self.mount else {
+            user(failure).filter(|_| failure.reason != Reason::CommandNotExecutable)?;
+            return Some(
+                self.with_empty_dir(cause(format!("who may not use {} in the image", self.path))),
+            );
+        };
+        let volume = mount.volume;
+        let name = &volume.name;
+        if let Some((field, mode)) = file_mode(volume) {
+            let is_executed =
+                failure.reason == Reason::CommandNotExecutable || has_any(lower, &["exec", "sh: "]);
+            if is_executed && mode & 0o111 == 0 {
+                return Some(not_executable(failure, name, field, mode));
+            }
+            if mode & 0o004 != 0 {
+                return None;
+            }
+        }
+        let group = case
+            .spec
+            .security_context
+            .as_ref()
+            .and_then(|it| it.fs_group);
+        if let Some((type_, directory)) = self.unmanaged_directory(&mount) {
+            let cause = cause(format!("who may not use the {type_} volume {name} at {}", mount.path()))
+                .evidence(format!("fsGroup does not apply to {type_} volumes, so {directory} keeps its owner. A directory that the node has made belongs to root."));
+            let advice = "Give that directory to the user, or use a PersistentVolumeClaim of a class that applies fsGroup.";
+            return Some(cause.inspect(advice, case.object.kubectl("get", "-o wide")));
+        }
+        if group.is_some() || volume.empty_dir.is_some() {
+            return None;
+        }
+        let group = user(failure).map_or(json!("<GROUP>"), Value::from);
+        let command = case
+            .owner
+            .patch(json!({"securityContext": {"fsGroup": group}}))
+            .with_number("<GROUP>");
+        let cause = cause(format!(
+            "but the files of the volume {name} at {} belong to root",
+            mount.path()
+        ));
+        Some(cause.fix(
+            "Set fsGroup, which gives the volume's files to that group.",
+            command,
+        ))
+    }
+
+    /// The type and the place of a volume whose owner the node never changes.
+    fn unmanaged_directory(&self, mount: &Mount<'_>) -> Option<(&'static str, String)> {
+        let snapshot = self.failure.case.snapshot;
+        let bound = self.claim(mount).and_then(|claim| {
+            let name = claim.spec.as_ref()?.volume_name.as_ref()?;
+            snapshot.get::<PersistentVolume>("", name)?.spec.clone()
+        });
+        let bound = bound.unwrap_or_default();
+        let node = or_empty(&self.failure.case.spec.node_name);
+        let on_host = mount
+            .volume
+            .host_path
+            .as_ref()
+            .or(bound.host_path.as_ref())
+            .map(|it| ("hostPath", format!("{} on {node}", it.path)));
+        on_host.or(mount
+            .volume
+            .nfs
+            .as_ref()
+            .or(bound.nfs.as_ref())
+            .map(|it| ("NFS", format!("{} on {}", it.path, it.server))))
+    }
+
+    fn claim(&self, mount: &Mount<'_>) -> Option<std::sync::Arc<PersistentVolumeClaim>> {
+        let case = self.failure.case;
+        let (_, name) =
+            pod_claims(case.pod).find(|(volume, _)| volume.name == mount.volume.name)?;
+        case.snapshot.get(self.failure.namespace(), &name)
+    }
+
+    /// The mount of the error's path. If the error has no path, the container's only claim.
+    fn data_mount(&self) -> Option<Mount<'_>> {
+        let all = mounts(self.failure.case.spec, self.failure.container);
+        let claims = Vec::from_iter(all.filter(|it| it.volume.persistent_volume_claim.is_some()));
+        self.mount.or(claims
+            .first()
+            .copied()
+            .filter(|_| self.path.is_empty() && claims.len() == 1))
+    }
+
+    fn not_empty(&self) -> Option<Cause> {
+        let mount = self.data_mount().filter(|it| it.mount.sub_path.is_none())?;
+        self.claim(&mount)?;
+        let summary = format!(
+            "{} wants an empty directory, but the volume {} has files at its root",
+            self.name(),
+            mount.volume.name
+        );
+        let entry = json!({"mountPath": mount.mount.mount_path, "subPath": "data"});
+        let cause = self
+            .failure
+            .cause(Reason::VolumeNotEmpty, summary)
+            .evidence("A new ext4 file system has the directory lost+found.");
+        let advice = "If the volume has no data of this program yet, mount a directory inside it.";
+        Some(cause.fix(
+            advice,
+            patch(self.failure, json!({"volumeMounts": [entry]})),
+        ))
+    }
+
+    fn full(&self) -> Option<Cause> {
+        let mount = self.data_mount()?;
+        let Some(claim) = self.claim(&mount) else {
+            let limit = mount.volume.empty_dir.as_ref()?.size_limit.as_ref()?;
+            let summary = format!(
+                "the volume {} is full, with its limit of {}",
+                mount.volume.name, limit.0
+            );
+            let patch = json!({"volumes": [{"name": mount.volume.name, "emptyDir": {"sizeLimit": "<SIZE>"}}]});
+            return Some(self.failure.cause(Reason::VolumeFull, summary).fix(
+                "Write less, or allow more.",
+                self.failure.case.owner.patch(patch),
+            ));
+        };
+        let object = ObjectRef::of(&*claim);
+        let summary = format!(
+            "the volume of the claim {} is full, at {}",
+            object.name,
+            format_size(claim::requested(&claim))
+        );
+        let patch = json!({"spec": {"resources": {"requests": {"storage": "<SIZE>"}}}});
+        Some(Cause::new(Reason::VolumeFull, &object, summary).fix(
+            "Expand it, if its class allows that. A volume cannot shrink again.",
+            object.patch(&patch),
+        ))
+    }
+}
