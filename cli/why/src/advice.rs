@@ -134,7 +134,7 @@ fn for_manager(snapshot: &Snapshot, next: Next, change: Option<&LastChange>) -> 
     let Some((first, top)) = managers.first().zip(managers.last()) else {
         return next;
     };
-    // Taking back a change that went around the manager restores what the manager wants.
+    // If somebody changed the object by hand, a direct rollback restores what its managing tool has applied.
     if next.effect.is_rollback && change.is_some_and(|it| !it.is_by_manager) {
         return next;
     }

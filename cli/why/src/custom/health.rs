@@ -22,7 +22,7 @@ const BAD_CONDITIONS: [&str; 3] = ["Stalled", "Degraded", "Failed"];
 /// The fields of a status that hold one word for the object's state, as JSON pointers. Argo CD has the last.
 const STATE_FIELDS: [&str; 3] = ["/phase", "/state", "/health/status"];
 const BAD_STATES: [&str; 4] = ["failed", "error", "degraded", "unhealthy"];
-/// Parts of the reasons with which controllers report an object that is not ready because that is wanted.
+/// Substrings of a condition's `reason`, in lower case, which mean that the object is not ready on purpose.
 const INTENDED: [&str; 6] = [
     "paused",
     "suspend",
@@ -31,7 +31,7 @@ const INTENDED: [&str; 6] = [
     "disabled",
     "completed",
 ];
-/// Parts of the reasons with which controllers report work that they are still doing.
+/// Substrings of a condition's `reason`, in lower case, which mean that the object's controller is still at work.
 const IN_PROGRESS: [&str; 8] = [
     "progress",
     "reconciling",

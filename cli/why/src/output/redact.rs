@@ -1,4 +1,5 @@
-//! Reads a container's output. Invariant: the result has no value of a Secret that the container can read.
+//! Reads a container's output, and hides the current values of its pod's Secrets in it. A value that is very short, or
+//! that the program has encoded, is not recognized.
 
 use k8s_openapi::api::core::v1::Secret;
 
