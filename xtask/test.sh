@@ -39,6 +39,7 @@ install_for() {
         *" clients::test_clusters::kube_api_test_"*) $tools kube-api-test kube-apiserver ;;
         *" clients::test_clusters::"*) $tools python-clients gatekeeper-chart ;;
         *" clients::spark::"*) $tools spark ;;
+        *" why::examples::every_"*) xtask/setup/packages.sh advice capture ;;
         *" console::k9s_"*) xtask/setup/packages.sh terminal; $tools k9s ;;
         *_seaweedfs*) $tools weed ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;

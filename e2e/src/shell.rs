@@ -1,5 +1,7 @@
 //! A user's shell on a lab's first host, with `corten`, `cortenctl` and kubectl on its path.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -15,6 +17,8 @@ pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// How long a test waits for a script's expected result. It allows for several back-offs of a container or a
 /// controller, while other tests run too.
 const TIMEOUT: Duration = Duration::from_secs(240);
+/// The directory in a cluster's own with the programs that only its shells have.
+const PROGRAMS: &str = "shell-programs";
 
 /// A cluster administrator's shell on the lab host `h1`, with a new Kubernetes namespace as its default and a directory
 /// of its own.
@@ -28,13 +32,46 @@ pub struct Shell<'a> {
 
 /// Starts a cluster of two nodes, and imports the image of `examples/demo` on both.
 pub fn start(name: &str) -> Result<Cluster> {
-    let cluster = Cluster::start(name, 1, 2)?;
+    equip(Cluster::start(name, 1, 2)?)
+}
+
+/// Imports the image of `examples/demo` on the hosts `h1` and `h2`, and writes the programs that only shells have.
+pub fn equip(cluster: Cluster) -> Result<Cluster> {
     let archive = cluster.dir().join("demo.tar").display().to_string();
     sh(&format!("{ROOT}/examples/demo/image.sh {archive}"))?;
     for host in ["h1", "h2"] {
         cluster.corten(host, &["image", "import", &archive])?;
     }
+    write_programs(&cluster)?;
     Ok(cluster)
+}
+
+/// Gives the cluster's shells the programs `helm`, which is Helm 4, and `ssh`, which runs a command on a host of the lab.
+fn write_programs(cluster: &Cluster) -> Result<()> {
+    let mut ssh = "host=$1; shift; case $host in\n".to_owned();
+    for host in &cluster.lab().plan().hosts {
+        let enter = cluster.lab().on_host(&host.name, "sh")?;
+        let variables = enter.get_envs().map(|(name, value)| {
+            format!("{}={}", name.display(), value.unwrap_or_default().display())
+        });
+        let words = std::iter::once(enter.get_program()).chain(enter.get_args());
+        let words = variables.chain(words.map(|word| word.display().to_string()));
+        let line = Vec::from_iter(words).join(" ");
+        // The host's own namespaces hide those of the other hosts, so the script first returns to the test's.
+        let leave = format!("nsenter --target {} --mount", std::process::id());
+        ssh += &format!(
+            "{}) exec {leave} env -u KUBECONFIG {line} -c \"$*\" ;;\n",
+            host.name
+        );
+    }
+    ssh += "*) echo \"ssh: no host $host\" >&2; exit 255 ;;\nesac";
+    let directory = cluster.dir().join(PROGRAMS);
+    std::fs::create_dir_all(&directory)?;
+    for (name, script) in [("ssh", ssh.as_str()), ("helm", "exec helm-4 \"$@\"")] {
+        std::fs::write(directory.join(name), format!("#!/bin/sh\n{script}\n"))?;
+        std::fs::set_permissions(directory.join(name), Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 impl<'a> Shell<'a> {
@@ -55,7 +92,8 @@ impl<'a> Shell<'a> {
     /// Builds a command that runs `script` in this shell. The command is not yet started.
     pub fn command(&self, script: &str) -> Result<Command> {
         let path = format!(
-            "{}:{}",
+            "{}:{}:{}",
+            self.cluster.dir().join(PROGRAMS).display(),
             binary()?.with_file_name("").display(),
             std::env::var("PATH")?
         );

@@ -4,6 +4,7 @@
 //! Programs and manifests come from the projects' Go modules, except that Argo CD's program comes from conda-forge.
 //! Only the images are built by these tests.
 
+mod advice;
 mod argo_cd;
 mod cert_manager;
 mod cloudnative_pg;

@@ -90,6 +90,7 @@ for group in "$@"; do
             need containerd ;;
         bgp) need bird bird2 bird; need mmdebstrap ;;
         bpf) need_debian clang-19 ;;
+        advice) need_debian nfs-common nfs-ganesha nfs-ganesha-mem rpcbind kmod procps ;;
         builders) need buildah ;;
         terminal) need tmux ;;
         vm-amd64 | vm-arm64)

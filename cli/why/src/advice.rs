@@ -220,6 +220,7 @@ fn for_manager(snapshot: &Snapshot, next: Next, change: Option<&LastChange>) -> 
         }),
         command,
         is_fix,
+        source: next.source,
         effect: next.effect,
     }
 }

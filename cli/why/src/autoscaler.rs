@@ -190,7 +190,7 @@ fn inactive(
     }
     let cause = Cause::new(Reason::NoMetrics, object, "it gets no metrics").evidence(message);
     let cause = if reason.contains("Resource") {
-        let command = format!("{} top pods", kubectl(&object.namespace));
+        let command = format!("{} top pods --containers", kubectl(&object.namespace));
         cause
             .inspect("See whether the pods have metrics.", command)
             .expected_if(snapshot.is_recent(active.last_transition_time.as_ref()))

@@ -8,7 +8,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, kubectl, under};
+use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, command_about, kubectl, under};
 use crate::program::program;
 use crate::reason::Reason;
 use crate::snapshot::Snapshot;
@@ -68,7 +68,7 @@ impl Controller {
                     ));
                 Some(cause.inspect(
                     "Install that of your cloud (docs/guides/clouds.md). If you have, see why it has no pod.",
-                    format!("{} why -n {NAMESPACE}", program()),
+                    format!("{} why -n {NAMESPACE}\0", program()),
                 ))
             }
             Self::Down(pod) => {
@@ -84,7 +84,7 @@ impl Controller {
                 ));
                 Some(cause.inspect(
                     "See what the pod waits for.",
-                    format!("{} why -n {NAMESPACE} pod/{}", program(), quote_name(name)),
+                    command_about("why", &ObjectRef::of(&**pod)),
                 ))
             }
             Self::Running(_) | Self::Unknown => None,
@@ -93,14 +93,17 @@ impl Controller {
 
     /// Adds to `cause` the command that leads to the cloud controller manager's log.
     fn with_log(&self, cause: Cause) -> Cause {
-        let command = match self {
-            Self::Running(Some(pod)) => format!("logs {}", quote_name(pod.metadata.name())),
-            _ => "get pods".to_owned(),
-        };
-        cause.inspect(
-            "The log of the cloud controller manager has the reason.",
-            format!("{} {command}", kubectl(NAMESPACE)),
-        )
+        let advice = "The log of the cloud controller manager has the reason.";
+        match self {
+            Self::Running(Some(pod)) => {
+                let name = quote_name(pod.metadata.name());
+                cause.inspect(advice, format!("{} logs {name}", kubectl(NAMESPACE)))
+            }
+            _ => cause.inspect(
+                format!("{advice} Find its pod, unless it runs outside the cluster."),
+                format!("{} get pods", kubectl(NAMESPACE)),
+            ),
+        }
     }
 }
 
@@ -166,7 +169,7 @@ pub(crate) fn switched_off(node: &Node) -> Option<Cause> {
     cloud::has_taint(node, TAINT_SHUTDOWN).then(|| {
         Cause::new(Reason::NodeSwitchedOff, &object, summary).fix(
             "Start the machine. If it is to stay off, release its pods and volumes, and remove this taint if it ever returns.",
-            format!("{KUBECTL} taint node {} {taint}", quote_name(&object.name)),
+            format!("{KUBECTL} taint node {} {taint} --overwrite", quote_name(&object.name)),
         )
     })
 }

@@ -122,11 +122,7 @@ impl Search<'_> {
                 "the control plane has not finished with it",
             )
             .describe(object);
-            found.push(
-                cause
-                    .expected_if(self.snapshot.is_within(Some(due), STUCK_SECONDS))
-                    .into(),
-            );
+            found.push(cause.expected_if(!self.is_overdue(meta)).into());
         }
         // The deletion timestamp is the end of the grace period, so the deletion began one grace period earlier.
         let grace =
@@ -136,6 +132,14 @@ impl Search<'_> {
             self.snapshot.now(),
         );
         under(object, format!("Terminating for {since}"), found)
+    }
+
+    /// Whether a deleted object should long be gone. Its deletion timestamp is the end of its grace period, and so may
+    /// lie far in the future.
+    fn is_overdue(&self, meta: &ObjectMeta) -> bool {
+        let now = self.snapshot.now().as_second();
+        let due = meta.deletion_timestamp.as_ref();
+        due.is_some_and(|due| now - due.0.as_second() > STUCK_SECONDS)
     }
 
     fn finalizer(
@@ -163,7 +167,7 @@ impl Search<'_> {
                 // No manifest has the finalizers of a deleted object, so no manager is asked.
                 object.json_patch(&patch).text,
             )
-            .expected_if(self.snapshot.is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS))
+            .expected_if(!self.is_overdue(meta))
     }
 
     /// Explains a deleted pod whose containers have not been seen to stop. `None` if the pod has no node or no grace
@@ -189,10 +193,7 @@ impl Search<'_> {
                 );
             return Some(vec![cause.into()]);
         }
-        let is_overdue = !self
-            .snapshot
-            .is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS);
-        if is_overdue {
+        if self.is_overdue(meta) {
             return Some(vec![self.overdue_pod(object, &pod, name).into()]);
         }
         let cause = Cause::new(

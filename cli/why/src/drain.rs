@@ -9,7 +9,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::json;
 
 use crate::finding::{Cause, Finding, ObjectRef, under};
-use crate::owner::Owner;
+use crate::owner::{Owner, Workload};
 use crate::reason::Reason;
 use crate::request::{Call, PodCall};
 use crate::snapshot::Snapshot;
@@ -148,25 +148,25 @@ fn exhausted(snapshot: &Snapshot, budget: &PodDisruptionBudget, pod: &Pod) -> Ve
             Some(k8s_openapi::apimachinery::pkg::util::intstr::IntOrString::Int(_))
         )
     });
-    let can_scale = has_minimum
-        && owner
-            .workload
-            .as_ref()
-            .is_some_and(|it| it.replicas().is_some());
-    vec![
-        if can_scale {
-            cause.fix(
-                "One more replica lets the drain go on.",
-                owner
-                    .object
-                    .change("scale", &format!("--replicas={}", desired + 1)),
-            )
-        } else {
-            cause.fix(
-                "Let one pod go at a time.",
-                object.patch(&json!({"spec": {"minAvailable": null, "maxUnavailable": 1}})),
-            )
+    let replicas = owner.workload.as_ref().and_then(Workload::replicas);
+    let cause = match (has_minimum, replicas) {
+        (true, Some(replicas)) => {
+            // The budget may count the pods of other workloads too.
+            let lacking = desired.saturating_sub(healthy).max(0).saturating_add(1);
+            let flag = format!("--replicas={}", replicas.desired.saturating_add(lacking));
+            let command = owner.object.change("scale", &flag);
+            cause.fix("More replicas let the drain go on.", command)
         }
-        .into(),
-    ]
+        (false, Some(_)) => cause.fix(
+            "Let one pod go at a time.",
+            object.patch(&json!({"spec": {"minAvailable": null, "maxUnavailable": 1}})),
+        ),
+        // `maxUnavailable` and percentages work only for pods whose controller has a number of replicas.
+        (_, None) => {
+            let minimum = healthy.saturating_sub(1).max(0);
+            let patch = json!({"spec": {"minAvailable": minimum, "maxUnavailable": null}});
+            cause.fix("Let it do with one pod less.", object.patch(&patch))
+        }
+    };
+    vec![cause.into()]
 }

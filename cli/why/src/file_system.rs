@@ -37,7 +37,7 @@ pub(crate) fn unkillable(pod: &ObjectRef, node: &str, message: &str) -> Option<C
         .evidence("A forced deletion would remove the Pod object, and leave the process.")
         .inspect(
             "Find the process in state D. It usually waits for a mount or a disk, which must be repaired.",
-            format!("ssh {} ps -eLo state,pid,wchan:30,comm", quote(node)),
+            format!("ssh {} ps -eLo state,pid,wchan:30,comm | grep '^D'", quote(node)),
         );
     Some(cause)
 }

@@ -3,6 +3,7 @@
 mod command;
 
 use std::fmt;
+use std::panic::Location;
 
 use corten_api::rules::MetaExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -83,6 +84,9 @@ pub struct Next {
     /// The fix as a direct change, if a tool manages the object and `command` therefore goes to that tool.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub direct: Option<Direct>,
+    /// The file and line of the rule that gives this advice, such as `cli/why/src/pod.rs:120`. It serves bug reports,
+    /// and the test that runs every suggested command. It changes between releases.
+    pub source: String,
     #[serde(skip)]
     pub(crate) effect: Effect,
 }
@@ -276,10 +280,14 @@ impl Cause {
         self
     }
 
+    /// Suggests a command that changes the cluster. Each call needs a case in `examples/broken` or `e2e/tests/why/advice`.
+    #[track_caller]
     pub(crate) fn fix(self, advice: impl Into<String>, command: impl Into<Command>) -> Self {
         self.next(advice.into(), command.into(), true)
     }
 
+    /// Suggests a command that only shows more information. Each call needs a case, as for [`Self::fix`].
+    #[track_caller]
     pub(crate) fn inspect(self, advice: impl Into<String>, command: String) -> Self {
         self.next(advice.into(), command.into(), false)
     }
@@ -314,12 +322,15 @@ impl Cause {
         self
     }
 
+    #[track_caller]
     fn next(mut self, advice: String, command: Command, is_fix: bool) -> Self {
+        let rule = Location::caller();
         self.next = Some(Next {
             advice,
             command: command.text,
             is_fix,
             direct: None,
+            source: format!("{}:{}", rule.file(), rule.line()),
             effect: command.effect,
         });
         self

@@ -143,9 +143,10 @@ fn for_other_host(snapshot: &Snapshot, namespace: &str, name: &str, host: &str) 
         "Its names: {}. A wildcard stands for exactly one label.",
         list(names)
     ));
+    let read = object.kubectl("get", r"-o 'jsonpath={.data.tls\.crt}'");
     Some(cause.inspect(
-        "Have one issued for this host.",
-        object.kubectl("describe", ""),
+        "Have its issuer issue one that is valid for this host too.",
+        format!("{read} | base64 -d | openssl x509 -noout -text"),
     ))
 }
 
@@ -416,12 +417,12 @@ impl Backend<'_> {
             "Its ports: {}. A route names the Service's port, not the pod's.",
             list(ports.iter().map(|it| it.port))
         ));
-        let port = match ports.first() {
+        let port = match service::port::meant(ports, self.number) {
             None => {
                 return cause.describe(&ObjectRef::named::<Service>(self.namespace, self.service));
             }
-            Some(first) if route.is::<Ingress>() => json!({"number": first.port}),
-            Some(first) => json!(first.port),
+            Some(meant) if route.is::<Ingress>() => json!({"number": meant.port}),
+            Some(meant) => json!(meant.port),
         };
         cause.fix("Name one of them.", replace(route, &self.pointers.1, port))
     }

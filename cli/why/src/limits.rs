@@ -5,8 +5,9 @@ use corten_api::rules::quantity;
 use corten_api::rules::storage::format_size;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, Node};
+use serde_json::json;
 
-use crate::finding::{Cause, KUBECTL, ObjectRef};
+use crate::finding::{Cause, Command, KUBECTL, ObjectRef};
 use crate::owner::Case;
 use crate::reason::Reason;
 use crate::snapshot::STARTING_SECONDS;
@@ -25,6 +26,43 @@ const THROTTLED_PERCENT_FOR_PROBES: u64 = 25;
 const STARVED_PERCENT: u64 = 80;
 /// The percentages of a node's pressure on CPU, memory and block devices that explain a probe's timeout.
 const NODE_PRESSURE_PERCENT: [f32; 3] = [80.0, 20.0, 50.0];
+
+/// Which limit a container that ran out of memory has met, and how to give it more.
+pub(crate) struct MemoryShortage {
+    pub(crate) reason: Reason,
+    /// The limit as a phrase, such as `64Mi for its pod`. `None` if the node has run out of memory.
+    pub(crate) limit: Option<String>,
+    pub(crate) command: Command,
+}
+
+impl MemoryShortage {
+    /// `own_limit` is the container's own limit in bytes, if it has one and has reached it.
+    pub(crate) fn of(case: &Case<'_>, container: &Container, own_limit: Option<i64>) -> Self {
+        let owner = &case.owner;
+        let of_pod = case
+            .spec
+            .resources
+            .as_ref()
+            .and_then(|it| it.limits.as_ref());
+        match (own_limit, quantity::of(of_pod, "memory")) {
+            (Some(limit), _) => Self {
+                reason: Reason::OutOfMemory,
+                limit: Some(format_size(limit)),
+                command: owner.set_resource(case.spec, container, "limits", "memory"),
+            },
+            (None, Some(limit)) => Self {
+                reason: Reason::OutOfMemory,
+                limit: Some(format!("{} for its pod", format_size(limit))),
+                command: owner.patch(json!({"resources": {"limits": {"memory": "<AMOUNT>"}}})),
+            },
+            (None, None) => Self {
+                reason: Reason::NodeOutOfMemory,
+                limit: None,
+                command: owner.set_resource(case.spec, container, "requests", "memory"),
+            },
+        }
+    }
+}
 
 /// The causes for one running container. Unless the user has asked about its pod, only those that cannot be normal count
 /// as problems.
@@ -105,30 +143,17 @@ fn killed(case: &Case<'_>, container: &Container, seen: &observation::Container)
         .resources
         .as_ref()
         .and_then(|it| it.limits.as_ref());
-    let (reason, summary, field) = match quantity::of(limits, "memory") {
-        Some(limit) => (
-            Reason::OutOfMemory,
-            format!(
-                "processes of {name} run out of memory, with a limit of {}",
-                format_size(limit)
-            ),
-            "limits",
-        ),
-        None => (
-            Reason::NodeOutOfMemory,
-            format!("processes of {name} are killed when its pod or node runs out of memory"),
-            "requests",
-        ),
+    let shortage = MemoryShortage::of(case, container, quantity::of(limits, "memory"));
+    let summary = match &shortage.limit {
+        Some(limit) => format!("processes of {name} run out of memory, with a limit of {limit}"),
+        None => format!("processes of {name} are killed when its pod or node runs out of memory"),
     };
     let evidence = format!(
         "The kernel has killed {kills} of them in the last {} s. The main process lives on, so no status shows that.",
         seen.seconds
     );
-    let command = case
-        .owner
-        .set_resource(case.spec, container, field, "memory");
-    let cause = Cause::new(reason, &case.owner.object, summary).evidence(evidence);
-    Some(cause.fix("Give it more memory, or let it use less.", command))
+    let cause = Cause::new(shortage.reason, &case.owner.object, summary).evidence(evidence);
+    Some(cause.fix("Give it more memory, or let it use less.", shortage.command))
 }
 
 /// Returns a cause if the node's tasks wait for a resource most of the time. If the container's own pressure is known,
@@ -159,8 +184,13 @@ fn starved_node(
     .evidence(format!(
         "Some task has waited in {percent:.0} % of the last minute."
     ));
+    let column = if resource == "memory" {
+        "memory"
+    } else {
+        "cpu"
+    };
     Some(cause.inspect(
         "Give this pod requests that cover its needs, or move the busiest pods away.",
-        format!("{KUBECTL} top pods -A --sort-by=cpu"),
+        format!("{KUBECTL} top pods -A --sort-by={column}"),
     ))
 }

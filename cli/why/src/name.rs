@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::pod::is_ready;
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Container, Namespace, Node, Pod, Service};
 use serde_json::json;
 
@@ -27,7 +27,7 @@ pub(crate) struct Caller<'a> {
 
 /// A name of cluster DNS, taken apart.
 struct ClusterName<'a> {
-    /// The host name of one pod behind a headless Service. Empty for the name of the Service itself.
+    /// The host name of one pod behind the Service. Empty for the name of the Service itself.
     pod: &'a str,
     service: &'a str,
     namespace: &'a str,
@@ -85,12 +85,33 @@ impl<'a> Caller<'a> {
             "the resolvers of the node {} give no answer for {host}",
             node.name
         );
-        let settings =
-            ObjectRef::named::<ConfigMap>("kube-system", corten_proxy_core::dns::OBJECT_NAME);
-        Cause::new(Reason::ResolverFails, &node, summary).lines(origin).inspect(
-            "Check the node's /etc/resolv.conf, and the upstream servers and stub domains of cluster DNS.",
-            settings.kubectl("get", "-o yaml --ignore-not-found"),
-        )
+        let cause = Cause::new(Reason::ResolverFails, &node, summary).lines(origin);
+        match self.dns_settings_for(host) {
+            Some(settings) => cause.inspect(
+                "Check the upstream servers and stub domains of cluster DNS.",
+                settings.kubectl("get", "-o yaml"),
+            ),
+            None => cause.inspect(
+                "Check the node's name servers.",
+                format!("ssh {} cat /etc/resolv.conf", quote(&node.name)),
+            ),
+        }
+    }
+
+    /// The ConfigMap of cluster DNS, if it names other servers for `host` than those of the node.
+    fn dns_settings_for(&self, host: &str) -> Option<ObjectRef> {
+        let snapshot = self.case.snapshot;
+        let settings = snapshot.quietly(|| {
+            snapshot.get::<ConfigMap>("kube-system", corten_proxy_core::dns::OBJECT_NAME)
+        })?;
+        let data = settings.data.as_ref()?;
+        let dotted = format!(".{host}");
+        let covers_host = |(_, domain): (usize, &str)| {
+            dotted.ends_with(&format!(".{}", domain.trim_matches('.')))
+        };
+        let stubs = data.get("stubDomains");
+        let has_stub = stubs.is_some_and(|text| words(text).any(covers_host));
+        (has_stub || data.contains_key("upstreamNameservers")).then(|| ObjectRef::of(&*settings))
     }
 
     /// The findings for a name that does not resolve. `None` if it is no name of a Service, or should resolve.
@@ -111,12 +132,10 @@ impl<'a> Caller<'a> {
         if let Some(cause) = service::external_name(self.case.snapshot, &service) {
             return Some(vec![cause.into()]);
         }
-        let is_headless = or_empty(&service.spec.as_ref()?.cluster_ip) == "None";
         if !name.pod.is_empty() {
-            return Some(vec![
-                self.missing_pod(host, &name, &service, is_headless)?.into(),
-            ]);
+            return Some(vec![self.missing_pod(host, &name, &service)?.into()]);
         }
+        let is_headless = or_empty(&service.spec.as_ref()?.cluster_ip) == "None";
         self.of_service(&service, None).filter(|_| is_headless)
     }
 
@@ -158,7 +177,7 @@ impl<'a> Caller<'a> {
                         "Its ports: {}. A client names the Service's port, not the pod's.",
                         list(ports.iter().map(|it| it.port))
                     ));
-                let right = ports.first()?.port.to_string();
+                let right = service::port::meant(ports, Some(number))?.port.to_string();
                 Some(vec![
                     self.replace(
                         cause,
@@ -265,13 +284,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Finds why cluster DNS has no record for one pod of `service`.
-    fn missing_pod(
-        &self,
-        host: &str,
-        name: &ClusterName<'_>,
-        service: &Service,
-        is_headless: bool,
-    ) -> Option<Cause> {
+    fn missing_pod(&self, host: &str, name: &ClusterName<'_>, service: &Service) -> Option<Cause> {
         let snapshot = self.case.snapshot;
         let object = ObjectRef::of(service);
         let cause = |why: &str| {
@@ -316,14 +329,6 @@ impl<'a> Caller<'a> {
                         .unwrap_or(ObjectRef::of(&*pod))
                         .kubectl("get", "-o yaml"),
                 ),
-            );
-        }
-        if !is_headless {
-            let patch = json!({"spec": {"clusterIP": "None", "clusterIPs": null}});
-            let advice = "Create a headless Service for these names. Making this one headless takes its address from its clients.";
-            return Some(
-                cause("only a headless Service gives its pods names")
-                    .fix(advice, object.recreate(&patch)),
             );
         }
         let is_hidden =
@@ -478,16 +483,22 @@ impl<'a> Caller<'a> {
         }
         let cause = cause.evidence(variable.origin(wrong));
         // A URL with a password is not printed, even if it is in no Secret.
-        if value.contains('@') || value == variable.value {
-            let object = variable
-                .source
-                .map_or(owner.object.clone(), |(object, _)| object);
-            return cause.fix(advice, object.change("edit", ""));
+        let is_by_hand = value.contains('@') || value == variable.value;
+        if is_by_hand {
+            "<VALUE>".clone_into(&mut value);
         }
         let command: Command = match &variable.source {
             Some((object, key)) if object.is::<ConfigMap>() => {
-                let patch = object.patch(&json!({"data": {key: value}}));
-                owner.restart().into_iter().fold(patch, Command::then)
+                let change = if is_by_hand {
+                    object.change("edit", "")
+                } else {
+                    object.patch(&json!({"data": {key: value}}))
+                };
+                owner.restart().into_iter().fold(change, Command::then)
+            }
+            // An edit is refused for a pod or a Job, and does not replace the broken pod of a StatefulSet.
+            None if is_by_hand && owner.object.is::<Deployment>() => {
+                owner.object.change("edit", "").replacing(&owner.object)
             }
             _ => {
                 let short = owner.set(

@@ -54,7 +54,7 @@ pub(crate) fn cause(pod: &ObjectRef, node: &str, message: &str) -> Option<Cause>
             let summary = format!("{node} cannot resolve the name of the NFS server {server}");
             found(Reason::NfsServerDown, summary).inspect(
                 "The node's host resolves the name, without the cluster's DNS. For a Service, use its cluster IP.",
-                on_node(&format!("getent hosts -- {}", quote(server))),
+                on_node(&format!("getent hosts -- {} || cat /etc/resolv.conf", quote(server))),
             )
         }
         NfsFault::Denied => refused(format!("the NFS server denies {node} access to {share}, or does not export it"))
@@ -76,10 +76,10 @@ pub(crate) fn cause(pod: &ObjectRef, node: &str, message: &str) -> Option<Cause>
             .inspect("Correct the PersistentVolume's mountOptions. The kernel's log names the option.", on_node("dmesg")),
         NfsFault::NoClient => no_client(format!("{node} has no NFS client")).fix(
             "Install it on each node. On hosts with RPM packages, it is called nfs-utils.",
-            on_node("apt-get install -y nfs-common"),
+            on_node("apt-get update && apt-get install -y nfs-common"),
         ),
         NfsFault::NoModule => no_client(format!("the kernel of {node} has no NFS"))
-            .inspect("Install the kernel's modules, or reboot after a kernel upgrade.", on_node("modprobe nfs")),
+            .inspect("Install the kernel's modules, or reboot after a kernel upgrade.", on_node("modprobe --dry-run --verbose nfs")),
         NfsFault::Rootless => no_client(format!("{node} is rootless, and cannot mount NFS")).describe(pod),
         NfsFault::Other => found(Reason::MountFailed, format!("{share} cannot be mounted on {node}")).describe(pod),
     })

@@ -17,6 +17,8 @@ use crate::reason::Reason;
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::{age, list, or_empty, quote, quote_name};
 
+/// A command that shows the free space and the free inodes of each file system of a host.
+const DISK_USE: &str = "df -h --output=target,size,avail,iavail";
 /// The node's pressure conditions. Each has its condition type, the reason of its cause, the resource that is short,
 /// and a command that shows that resource's use on the host.
 const PRESSURES: [(&str, Reason, &str, &str); 3] = [
@@ -26,12 +28,7 @@ const PRESSURES: [(&str, Reason, &str, &str); 3] = [
         "memory",
         "ps -eo rss,comm --sort=-rss",
     ),
-    (
-        "DiskPressure",
-        Reason::DiskPressure,
-        "disk space",
-        "df -h /var/lib/corten /var/log/pods",
-    ),
+    ("DiskPressure", Reason::DiskPressure, "disk space", DISK_USE),
     (
         "PIDPressure",
         Reason::PIDPressure,
@@ -179,7 +176,7 @@ fn disk(node: &ObjectRef, condition: &NodeCondition) -> Option<Cause> {
         // The command does not name the directory, because the remote shell would interpret that text from the node.
         Cause::new(Reason::DiskPressure, node, summary).inspect(
             "Find out what takes the space or the inodes.",
-            format!("ssh {host} df -h --output=target,size,avail,iavail"),
+            format!("ssh {host} {DISK_USE}"),
         )
     } else {
         Cause::new(Reason::NodeDiskFailed, node, summary).inspect(

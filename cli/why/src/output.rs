@@ -289,6 +289,18 @@ impl Failure<'_> {
         cause.inspect(advice, self.case.owner.object.kubectl("get", "-o yaml"))
     }
 
+    /// Adds `advice` to `cause`, with the command that opens the spec in an editor if the spec can be changed.
+    fn edit(&self, cause: Cause, advice: &str) -> Cause {
+        let owner = &self.case.owner;
+        match owner.edit() {
+            Some(command) => cause.fix(advice, command),
+            None => {
+                let again = format!("Change the manifest, and create {} again.", owner.object);
+                self.advise(cause, format!("{advice} {again}"))
+            }
+        }
+    }
+
     fn cause(&self, reason: Reason, summary: String) -> Cause {
         Cause::new(reason, &self.case.owner.object, summary)
     }

@@ -267,6 +267,12 @@ impl Owner {
         }
     }
 
+    /// A command that opens the pods' template in an editor. `None` for a pod or a Job, whose spec is immutable.
+    pub(crate) fn edit(&self) -> Option<Command> {
+        let is_immutable = self.object.is::<Pod>() || self.object.is::<Job>();
+        (!is_immutable).then(|| self.then_delete(self.object.change("edit", "")))
+    }
+
     /// A command that changes these fields of one container.
     pub(crate) fn patch_container(
         &self,

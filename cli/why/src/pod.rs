@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, Pod};
 use serde_json::{Value, json};
 
 use crate::finding::{Cause, Finding, ObjectRef, Severity, under};
-use crate::owner::{Case, containers};
+use crate::owner::{Case, container_patch, containers};
 use crate::reason::Reason;
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::or_empty;
@@ -156,15 +156,17 @@ fn outside_containers(case: &Case<'_>, node: &str) -> Vec<Finding> {
         _ if pod::phase(pod) == PodPhase::Failed || !has_events => {
             return vec![Cause::unknown(object).into()];
         }
-        (_, Some(gate)) if pod::phase(pod) == PodPhase::Running => Cause::new(
-            Reason::ReadinessGate,
-            &owner.object,
-            format!("nothing has set its readiness gate {gate}"),
-        )
-        .fix(
-            "Start the controller that sets it, or drop the gate.",
-            owner.patch(json!({"readinessGates": null})),
-        ),
+        (_, Some(gate)) if pod::phase(pod) == PodPhase::Running => {
+            // An admission webhook may have added gates to the pod, which do not belong in its template.
+            let template = owner.workload.as_ref().and_then(|it| it.pod_spec());
+            let all = template.unwrap_or(spec).readiness_gates.iter().flatten();
+            let others = Vec::from_iter(all.filter(|it| it.condition_type != *gate));
+            let summary = format!("nothing has set its readiness gate {gate}");
+            Cause::new(Reason::ReadinessGate, &owner.object, summary).fix(
+                "Start the controller that sets it, or drop the gate.",
+                owner.patch(json!({"readinessGates": others})),
+            )
+        }
         _ => Cause::new(Reason::Starting, &owner.object, "it is still starting").describe(object),
     };
     let seconds = containers(spec)
@@ -277,11 +279,12 @@ fn larger_storage(case: &Case<'_>, message: &str) -> Option<Value> {
         )
         .is_some()
     };
+    // If the message names no container, the sum of all limits is exceeded, and any of them can be raised.
+    let is_named = |it: &&Container| message.contains(&format!("Container {} ", it.name));
     let limited = containers(case.spec)
-        .filter(is_limited)
-        .last()
+        .find(is_named)
+        .or_else(|| containers(case.spec).filter(is_limited).last())
         .filter(|_| StorageEviction::is_ephemeral_limit(message))?;
-    Some(
-        json!({"containers": [{"name": limited.name, "resources": {"limits": {"ephemeral-storage": "<SIZE>"}}}]}),
-    )
+    let limit = json!({"resources": {"limits": {"ephemeral-storage": "<SIZE>"}}});
+    Some(container_patch(case.spec, limited, limit))
 }

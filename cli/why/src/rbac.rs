@@ -348,7 +348,7 @@ impl<'a> Denial<'a> {
 
     /// Adds the advice to grant exactly the denied request to the account `name` of `namespace`.
     fn grant(&self, namespace: &str, name: &str, cause: Cause) -> Cause {
-        let start = kubectl(namespace);
+        let start = kubectl(self.namespace);
         if self.namespace != namespace {
             let user = quote(&format!("system:serviceaccount:{namespace}:{name}"));
             let advice = "If the program should have this right, bind a role with it. This shows its present rights.";

@@ -113,7 +113,8 @@ impl Release {
         let Self { name, .. } = self;
         let secret = ObjectRef::named::<Secret>(&self.namespace, last.secret.name());
         let began = last.secret.creation_timestamp.as_ref();
-        let history = self.helm("history", "");
+        // Helm's table cuts the error message short.
+        let history = self.helm("history", "-o yaml");
         let cause = match last.status.split_once('-') {
             Some(("pending", operation)) => {
                 let summary = format!("the {operation} of the Helm release {name} has not ended");

@@ -15,17 +15,17 @@ use corten_api::rules::pod::{is_active, is_ready};
 use corten_api::rules::selector::{LabelMap, requiring, selects_map};
 use corten_api::rules::{ConditionStatus, MetaExt, node};
 use corten_api::selector::LabelSelector;
-use k8s_openapi::api::core::v1::{Node, Pod, Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use serde_json::json;
 
-use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, Severity, under};
+use crate::finding::{Cause, FINDINGS_MAX, Finding, KUBECTL, ObjectRef, Severity, kubectl, under};
 use crate::owner::Workload;
 use crate::reason::Reason;
 use crate::request::Resource;
-use crate::snapshot::Snapshot;
-use crate::text::{self, list, or_empty};
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{self, list, or_empty, quote};
 use crate::{deletion, workload};
 
 pub(crate) use external_name::external_name;
@@ -336,10 +336,7 @@ impl Subject<'_> {
                 .iter()
                 .filter(|(_, shared)| most > 0 && shared.len() == most),
         );
-        let show = format!(
-            "{} get pods --show-labels",
-            crate::finding::kubectl(&self.object.namespace)
-        );
+        let show = format!("{} get pods --show-labels", kubectl(&self.object.namespace));
         if let Some((object, shared)) = closest.first() {
             let mut lacking = selector.clone();
             lacking.retain(|key, _| !shared.contains_key(key));
@@ -371,7 +368,13 @@ impl Subject<'_> {
                 "There are such pods in namespace {}.",
                 list(others)
             ))
-            .inspect("A Service selects only in its own namespace.", show)
+            .inspect(
+                "A Service selects only in its own namespace.",
+                format!(
+                    "{KUBECTL} get pods -A -l {}",
+                    quote(&requiring(selector).to_string())
+                ),
+            )
     }
 
     /// The most recently deleted workload whose pods matched `selector`. Workloads whose name is in use again are
@@ -514,14 +517,33 @@ impl Subject<'_> {
                 "corten config set roles.controllers.load_balancer_require_class=true".to_owned(),
             )
         } else if let Some(pool) = NoAddress::pool(message) {
-            let pools = ObjectRef::new("", "ConfigMap", "kube-system", POOLS_CONFIG_MAP);
-            cause.fix(
-                format!("Give the pool {pool} enough addresses."),
-                pools.change("edit", ""),
-            )
+            self.without_pool_address(cause, pool)
         } else {
             cause.describe(&self.object)
         }
+    }
+
+    /// Adds a fix to `cause`, in which the load balancers' `pool` is missing, invalid or used up.
+    fn without_pool_address(&self, cause: Cause, pool: &str) -> Cause {
+        let snapshot = self.snapshot;
+        let pools = ObjectRef::named::<ConfigMap>("kube-system", POOLS_CONFIG_MAP);
+        let found =
+            snapshot.quietly(|| snapshot.lookup::<ConfigMap>(&pools.namespace, &pools.name));
+        if let Some(Lookup::Absent) = found {
+            let create = format!(
+                "{} create configmap {POOLS_CONFIG_MAP} --from-literal={}",
+                kubectl(&pools.namespace),
+                quote(&format!("{pool}=<ADDRESSES>"))
+            );
+            return cause.fix(
+                "Define that pool with unused addresses of the nodes' subnet.",
+                create,
+            );
+        }
+        cause.fix(
+            format!("Give the pool {pool} enough addresses."),
+            pools.change("edit", ""),
+        )
     }
 }
 

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, PodSpec, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::environment;
-use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::finding::{Cause, Command, Finding, ObjectRef, under};
 use crate::manager::Manager;
 use crate::owner::Owner;
 use crate::reason::Reason;
@@ -177,20 +177,31 @@ fn cause(
         ))
         .evidence(rule);
     // An operator knows in which order its pods may restart, and may have passed the new value on in another way.
-    let is_operated = owner.object.is_custom()
-        || ObjectRef::controller_of(snapshot.meta(&owner.object)?).is_some();
-    let cause = match owner.restart().filter(|_| !is_operated) {
-        Some(command) => {
+    let operator = if owner.object.is_custom() {
+        Some(owner.object.clone())
+    } else {
+        ObjectRef::controller_of(snapshot.meta(&owner.object)?)
+    };
+    let is_operated = operator.is_some();
+    let cause = match (operator, owner.restart()) {
+        (Some(operator), _) => cause.inspect(
+            "See how its controller restarts the pods.",
+            operator.kubectl("describe", ""),
+        ),
+        (None, Some(command)) => {
             let mut advice = "Restart the pods.".to_owned();
             if owner.workload.is_some() && Manager::of(snapshot, &owner.object).is_some() {
                 advice.push_str(&format!(" With the annotation {}: \"true\" in its manifest, Corten does that by itself.", keys::RESTART_ON_CHANGE));
             }
             cause.fix(advice, command)
         }
-        None => cause.inspect(
-            "See how its controller restarts the pods.",
-            owner.object.kubectl("describe", ""),
-        ),
+        (None, None) => {
+            let delete = Command::from(ObjectRef::of(pod).kubectl("delete", ""));
+            cause.fix(
+                "Delete its pods one by one, so that it creates new ones.",
+                delete.replacing(&owner.object),
+            )
+        }
     };
     let is_recent = snapshot.is_within(Some(&when), RESTART_SECONDS);
     let may_have_reloaded = access == Access::Files;

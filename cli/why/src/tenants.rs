@@ -47,10 +47,6 @@ fn object_of(tenant: &Tenant) -> ObjectRef {
     }
 }
 
-fn top() -> String {
-    format!("{} top tenants", program())
-}
-
 fn over_share(role: &RoleUsage, usage: &Usage) -> Option<Cause> {
     let share = role.share_bytes.filter(|share| usage.held_bytes > *share)?;
     let summary = format!(
@@ -63,7 +59,7 @@ fn over_share(role: &RoleUsage, usage: &Usage) -> Option<Cause> {
         .evidence("The API server is short of memory. It refuses the new objects of this tenant, and of no smaller one.");
     Some(cause.inspect(
         "Delete the objects that it does not need, or give the API server more memory.",
-        top(),
+        format!("{} top tenants", program()),
     ))
 }
 
@@ -85,7 +81,7 @@ fn busy(role: &RoleUsage, usage: &Usage) -> Option<Cause> {
     } else {
         return None;
     };
-    let advice = "Other tenants go first, so mostly its own changes are slow. If the load is not meant, stop its source.";
+    // A check of a namespace or of the cluster shows only the summary of a suspect, so this cause has no advice.
     let cause = Cause::new(Reason::TenantBusy, &object_of(tenant), summary);
-    Some(cause.inspect(advice, top()).suspect())
+    Some(cause.suspect())
 }

@@ -5,7 +5,7 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::keys::TUNNEL_PROBLEM;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::finding::{Cause, Finding, ObjectRef, kubectl, under};
 use crate::reason::Reason;
 use crate::text::quote;
 
@@ -17,14 +17,19 @@ pub(crate) fn findings(node: &Node) -> Vec<Finding> {
         return Vec::new();
     };
     let object = ObjectRef::of(node);
-    let log = format!("ssh {} corten host logs node-agent", quote(&object.name));
+    // The node's events tell what its agent logs, and ssh may not reach a node behind NAT.
+    let events = format!(
+        "{} events --for {}",
+        kubectl("default"),
+        quote(&object.to_string())
+    );
     if TunnelProblem::is_cut(message) {
         let summary = format!("a tunnel of {} was cut", object.name);
         let cause = Cause::new(Reason::TunnelCut, &object, summary)
             .evidence(message)
             .inspect(
                 "The tunnel is back. If this repeats, check the network between the node and that API server.",
-                log,
+                events,
             )
             .expected();
         return under(&object, "logs or execs were interrupted", [cause]);
@@ -34,7 +39,7 @@ pub(crate) fn findings(node: &Node) -> Vec<Finding> {
         .evidence(message)
         .inspect(
             "Let the node reach each API server, at its own address or through a load balancer that uses all of them.",
-            log,
+            events,
         );
     let symptom = "logs, exec, metrics and webhooks fail on an API server that cannot dial it";
     under(&object, symptom, [cause])

@@ -185,6 +185,7 @@ impl Webhook {
             ))
         };
         let advice = "See which program should write the caBundle, such as cert-manager's cainjector or a chart's Job.";
-        Some(cause.inspect(advice, self.configuration.kubectl("get", "-o yaml")))
+        let flags = "-o yaml --show-managed-fields";
+        Some(cause.inspect(advice, self.configuration.kubectl("get", flags)))
     }
 }

@@ -20,7 +20,15 @@ pub(crate) fn failure(node: &Node) -> Option<Cause> {
     let name = node.metadata.name();
     let summary = format!("{name} cannot set up WireGuard");
     let cause = Cause::new(Reason::WireGuardFailed, &ObjectRef::of(node), summary);
-    Some(cause.evidence(message).inspect(
+    let cause = cause.evidence(message);
+    let taken = crate::text::between(message, "has the UDP port ", ":");
+    if let Some(port) = taken.and_then(|port| port.parse::<u16>().ok()) {
+        return Some(cause.inspect(
+            "See which program that is. The node goes on by itself once the port is free.",
+            format!("ssh {} ss -ulpn sport = :{port}", quote(name)),
+        ));
+    }
+    Some(cause.inspect(
         "Remove the cause on the host. The node then goes on by itself.",
         format!("ssh {} corten check", quote(name)),
     ))
@@ -98,14 +106,13 @@ fn problems(node: &Node) -> impl Iterator<Item = Problem> {
 
 fn cause(snapshot: &Snapshot, reporter: &Node, problem: &Problem) -> Cause {
     let other = ObjectRef::named::<Node>("", &problem.node);
-    let host = quote(&problem.node);
     let cause = match problem.cause {
         wireguard::Cause::NoKey => {
             let failed = snapshot.get::<Node>("", &problem.node);
             failed.and_then(|node| failure(&node)).unwrap_or_else(|| {
                 Cause::new(Reason::WireGuardKeyMissing, &other, problem.to_string()).inspect(
-                    "The host lacks the cluster's configuration, or its node agent does not run the pod network.",
-                    format!("ssh {host} corten check"),
+                    "The host lacks the cluster's configuration, or its node agent does not run the pod network. Run this on a server.",
+                    "corten config status".to_owned(),
                 )
             })
         }
@@ -149,8 +156,8 @@ fn unreachable(snapshot: &Snapshot, reporter: &Node, other: &str) -> Cause {
     )
     .lines(pair.into_iter().filter_map(listens))
     .inspect(
-        "Open that port in the firewalls. If both nodes are behind NAT, forward it to one of them, and give that node its \
+        "Open that port in the firewalls of both nodes. If both nodes are behind NAT, forward it to one of them, and give that node its \
          public address as ExternalIP.",
-        format!("ssh {} wg show corten-wg", quote(first)),
+        format!("ssh {} nft list ruleset | grep -E 'table|chain|drop|reject|udp'", quote(first)),
     )
 }

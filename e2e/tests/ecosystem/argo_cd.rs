@@ -5,7 +5,7 @@ use corten_e2e::cluster::step;
 use corten_e2e::image::Recipe;
 use serde_json::json;
 
-use super::{Ecosystem, git};
+use super::{Ecosystem, advice, git};
 
 pub(crate) fn syncs_a_repository(it: &Ecosystem) -> Result<()> {
     step("Argo CD and a Git server start");
@@ -30,6 +30,7 @@ pub(crate) fn syncs_a_repository(it: &Ecosystem) -> Result<()> {
             "syncPolicy": {"automated": {"prune": true, "selfHeal": true}, "syncOptions": ["ServerSideApply=true"]}}});
     it.cluster.apply(&format!("{project}\n{application}"))?;
     it.shows("-n argocd get application app", "Synced        Healthy")?;
+    advice::leads_to_the_repository(it, "Argo CD's Application app", &[git::URL])?;
     git::is_followed(it, "-n argocd application app")?;
 
     let log = it.kubectl("-n argocd logs argocd-application-controller-0")?;

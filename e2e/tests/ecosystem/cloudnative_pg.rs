@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use corten_e2e::cluster::step;
 
-use super::{Ecosystem, contains};
+use super::{Ecosystem, advice, contains};
 
 const VERSION: &str = "1.30.2";
 const PROGRAMS: &str = "bin/pg_ctl bin/pg_controldata bin/pg_basebackup bin/pg_rewind bin/pg_isready bin/pg_config lib/libpqwalreceiver.so";
@@ -35,7 +35,31 @@ fn fail_over(it: &Ecosystem) -> Result<()> {
         "db-2",
     )?;
     contains("UPDATE 1", || sql("db-2", "update t set n = n + 1"))?;
+    contains("42", || sql("db-1", "select n from t"))?;
+    follow_advice(it)?;
     contains("42", || sql("db-1", "select n from t"))
+}
+
+/// Asks for more CPUs than a node has. The operator replaces the replica first, whose new pod stays Pending.
+fn follow_advice(it: &Ecosystem) -> Result<()> {
+    step("the advice for an operator's pod changes the operator's object");
+    let shell = advice::shell(it)?;
+    it.shows("get cluster db", "Cluster in healthy state")?;
+    it.kubectl(
+        r#"patch cluster db --type merge -p {"spec":{"resources":{"requests":{"cpu":"99"}}}}"#,
+    )?;
+    let manager = "edit cluster.postgresql.cnpg.io/db";
+    let next = advice::next_step(&shell, "pod/db-1", "InsufficientResources", manager)?;
+    let editor = r#"sed -i 's/cpu: \"99\"/cpu: 10m/'"#;
+    shell.run(&format!(
+        "KUBE_EDITOR=\"{editor}\" {}",
+        advice::text(&next["command"])?
+    ))?;
+    it.shows(
+        "get pod db-1 -o jsonpath={.spec.containers[0].resources}",
+        "10m",
+    )?;
+    it.shows("get cluster db", "Cluster in healthy state")
 }
 
 /// Installs the CloudNativePG operator, and returns the name of the PostgreSQL image.

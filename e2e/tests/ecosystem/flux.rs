@@ -2,9 +2,8 @@
 
 use anyhow::Result;
 use corten_e2e::cluster::step;
-use corten_e2e::shell::Shell;
 
-use super::{Ecosystem, git};
+use super::{Ecosystem, advice, git};
 use crate::storage::database;
 use crate::undo::helm::{add_rows, has_rows};
 
@@ -30,14 +29,14 @@ spec:
 
 pub(crate) fn syncs_a_repository(it: &Ecosystem) -> Result<()> {
     start(it)?;
+    advice::leads_to_the_repository(it, "Flux's Kustomization app", &["GitRepository", "app"])?;
     git::is_followed(it, "kustomization app")
 }
 
 pub(crate) fn prunes_a_database(it: &Ecosystem) -> Result<()> {
     start(it)?;
     it.cluster.push(&database::image()?, "postgres:1")?;
-    let shell = Shell::new(&it.cluster, "admin")?;
-    shell.run("kubectl config set-context --current --namespace default")?;
+    let shell = advice::shell(it)?;
     git::commit(it, &format!("echo '{DATABASE}' > db.yaml"))?;
     add_rows(&shell, "deploy/db")?;
 

@@ -1,80 +1,134 @@
-//! Runs each manifest of `examples/broken`, whose README explains their headers.
+//! Runs the manifests of `examples/broken`, and the rarer cases of `why/advice`.
 //!
-//! Invariant: whether an example is broken or fixed is judged by kubectl or curl, never only by `corten why`.
+//! Invariant: every call of `fix` or `inspect` in the rules of `corten why` gives the command that some manifest runs.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::Path;
 use std::sync::Mutex;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::{Recipe, web};
+use corten_e2e::machine::sh;
+use corten_e2e::mount_namespaces::MountNamespaces;
 use corten_e2e::registry::Registry;
+use corten_e2e::shell::equip;
 
-use super::{ROOT, Shell, start, until_cause};
+use super::example::Example;
+use super::{ROOT, Shell};
 
 /// How many broken examples run concurrently. Each spends most of its time waiting for a back-off.
 const CONCURRENT: usize = 12;
-
-struct Example {
-    name: String,
-    path: PathBuf,
-    text: String,
-}
+/// The environment variable that selects examples by parts of their names, which are separated by commas.
+const SELECTION: &str = "EXAMPLES";
 
 #[test]
 fn the_cause_of_each_broken_example_is_named_first_and_its_fix_works() -> Result<()> {
-    let cluster = start("why")?;
-    let _private = registries(&cluster)?;
+    run_all("why", &["examples/broken"]).map(drop)
+}
+
+#[test]
+#[ignore = "make e2e SUITE=why"]
+fn every_suggested_command_runs_and_leaves_the_workload_no_worse() -> Result<()> {
+    let has_run = run_all("advice", &["examples/broken", "e2e/tests/why/advice"])?;
+    if std::env::var_os(SELECTION).is_some() {
+        return Ok(());
+    }
+    let rules = rules_with_commands()?;
+    let untested = Vec::from_iter(rules.difference(&has_run));
+    ensure!(
+        untested.is_empty(),
+        "no example runs the commands of {} of {} rules: {untested:#?}",
+        untested.len(),
+        rules.len()
+    );
+    Ok(())
+}
+
+/// The file and line of each rule of `corten why` that suggests a command.
+fn rules_with_commands() -> Result<BTreeSet<String>> {
+    let calls = sh(&format!(
+        r"cd {ROOT}; grep -rnE --include '*.rs' '\.(fix|inspect)\(' cli/why/src | cut -d: -f1,2"
+    ))?;
+    let rules = BTreeSet::from_iter(calls.lines().map(str::to_owned));
+    ensure!(rules.len() > 200, "only {} rules were found", rules.len());
+    Ok(rules)
+}
+
+/// Runs the selected examples of `directories` in the lab `lab`. Returns the rules whose commands they have run.
+fn run_all(lab: &str, directories: &[&str]) -> Result<BTreeSet<String>> {
     let mut examples = Vec::new();
-    for entry in std::fs::read_dir(format!("{ROOT}/examples/broken"))? {
-        let path = entry?.path();
-        if let Some(name) = path
-            .file_name()
-            .and_then(|it| it.to_str()?.strip_suffix(".yaml"))
-        {
-            examples.push(Example {
-                name: name.to_owned(),
-                text: std::fs::read_to_string(&path)?,
-                path,
-            });
-        }
+    for directory in directories {
+        examples.extend(Example::all_in(&Path::new(ROOT).join(directory))?);
     }
     ensure!(examples.len() >= 40, "only {} examples", examples.len());
-    if let Ok(parts) = std::env::var("EXAMPLES") {
-        examples.retain(|it| parts.split(',').any(|part| it.name.contains(part)));
-        ensure!(!examples.is_empty(), "no example matches {parts}");
-    }
     examples.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut lab = lab.to_owned();
+    if let Ok(parts) = std::env::var(SELECTION) {
+        examples.retain(|example| parts.split(',').any(|part| example.name.contains(part)));
+        ensure!(!examples.is_empty(), "no example matches {parts}");
+        // Each selection has its own lab, so that several can run at once.
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&parts);
+        lab = format!("{lab:.1}{:05x}", hash % 0x10_0000);
+    }
+    let cluster = Cluster::bare(&lab, 2)?;
+    // Some examples mount files on a host, which must not reach this machine.
+    let _namespaces = MountNamespaces::create(cluster.lab(), "")?;
+    let cluster = equip(cluster.run()?)?;
+    let _private = registries(&cluster)?;
     let admin = Shell::new(&cluster, "admin")?;
+    if examples.iter().any(Example::needs_gateway_api) {
+        admin.run(&format!(
+            "kubectl apply --server-side -f {}",
+            crate::gateway::definitions()?
+        ))?;
+        admin.until("kubectl get gatewayclass corten", |code, _| code == 0)?;
+    }
     let is_healthy =
         |code, text: &str| code == 0 && text.starts_with("the cluster: no problem was found\n");
     admin.until("corten why -A", is_healthy)?;
 
-    // Examples that have a `cleanup` header change the whole cluster, so they run one at a time.
-    let (alone, together): (Vec<_>, Vec<_>) = examples
-        .iter()
-        .partition(|it| it.header("cleanup").next().is_some());
-    let failures = Mutex::new(Vec::new());
-    for (examples, threads) in [(alone, 1), (together, CONCURRENT)] {
-        let queue = Mutex::new(examples.into_iter());
-        let next = || queue.lock().expect("no panic").next();
-        let work = || {
-            while let Some(example) = next() {
-                if let Err(error) = example.run(&cluster) {
-                    step(&format!("{} has failed: {error:#}", example.name));
-                    failures.lock().expect("no panic").push(&example.name);
-                }
-            }
-        };
-        std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    }
-    let failures = failures.into_inner().expect("no panic");
+    let (alone, together) = examples.iter().partition(|example| example.runs_alone());
+    let mut results = run_concurrently(&cluster, alone, 1);
+    results.extend(run_concurrently(&cluster, together, CONCURRENT));
+    let failures = results.iter().filter(|(_, rule)| rule.is_none());
+    let failures = Vec::from_iter(failures.map(|(name, _)| name));
     ensure!(
         failures.is_empty(),
         "these examples have failed: {failures:?}"
     );
     step("with all of them fixed, nothing is found");
-    admin.until("corten why -A", is_healthy).map(drop)
+    admin.until("corten why -A", is_healthy)?;
+    Ok(results.into_iter().filter_map(|(_, rule)| rule).collect())
+}
+
+/// Returns the name of each example with the rule whose command it has run, or with `None` if it has failed.
+fn run_concurrently<'a>(
+    cluster: &Cluster,
+    examples: Vec<&'a Example>,
+    threads: usize,
+) -> Vec<(&'a str, Option<String>)> {
+    let queue = Mutex::new(examples.into_iter());
+    let next = || queue.lock().expect("no panic").next();
+    let results = Mutex::new(Vec::new());
+    let work = || {
+        while let Some(example) = next() {
+            let name = example.name.as_str();
+            let result = example.run(cluster);
+            step(&match &result {
+                Ok(rule) => format!("{name} has run the command of {rule}"),
+                Err(error) => format!("{name} has failed: {error:#}"),
+            });
+            results.lock().expect("no panic").push((name, result.ok()));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(work);
+        }
+    });
+    results.into_inner().expect("no panic")
 }
 
 /// Serves the images that examples pull, and returns the registry that needs a login.
@@ -100,96 +154,4 @@ fn registries(cluster: &Cluster) -> Result<Registry> {
     private.push(&web("private"), "team/web:1", cluster.dir(), beside)?;
     lab.add_registry("private.example.com", &private.url())?;
     Ok(private)
-}
-
-impl Example {
-    fn header<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.text.lines().filter_map(move |line| {
-            line.strip_prefix("# ")?
-                .strip_prefix(key)?
-                .strip_prefix(": ")
-        })
-    }
-
-    fn run(&self, cluster: &Cluster) -> Result<()> {
-        let shell = Shell::new(cluster, &self.name)?;
-        let result = self.break_and_fix(&shell);
-        self.header("cleanup")
-            .try_for_each(|script| shell.run(script).map(drop))?;
-        let question = result?;
-        let is_well =
-            |code, text: &str| code == 0 || (code == 2 && text.contains("does not exist"));
-        shell
-            .until(&format!("corten why {question}"), is_well)
-            .map(drop)
-    }
-
-    /// Applies the broken example, checks the cause that `corten why` names, and applies the fix. Returns the arguments
-    /// that `corten why` was asked with.
-    fn break_and_fix(&self, shell: &Shell<'_>) -> Result<&str> {
-        let apply = format!("kubectl apply -f {}", self.path.display());
-        for script in self
-            .header("before")
-            .chain([apply.as_str()])
-            .chain(self.header("after"))
-        {
-            shell.run(script)?;
-        }
-        let question = self.header("ask").next().context("no ask")?;
-        let finding = until_cause(
-            shell,
-            question,
-            self.header("cause").next().context("no cause")?,
-        )?;
-        let says = |_, text: &str| self.header("says").all(|part| text.contains(part));
-        step(&format!(
-            "{}\n{}",
-            self.name,
-            shell.until(&format!("corten why {question}"), says)?
-        ));
-        let works = self
-            .header("works")
-            .next()
-            .map_or_else(|| works(question), str::to_owned);
-        shell.until(&works, |code, _| code != 0)?;
-
-        let next = &finding["cause"]["next"];
-        let own_fix = self.header("fix").next();
-        let mut command = next["command"]
-            .as_str()
-            .filter(|_| next["isFix"] == own_fix.is_none())
-            .context("no fix is suggested")?
-            .to_owned();
-        for (word, value) in self
-            .header("fill")
-            .flat_map(|it| it.split(' '))
-            .filter_map(|it| it.split_once('='))
-        {
-            command = command.replace(&format!("<{word}>"), value);
-        }
-        command.extend(self.header("confirm").flat_map(|flag| [" ", flag]));
-        shell.run(&command)?;
-        for script in own_fix.into_iter().chain(self.header("then")) {
-            shell.run(script)?;
-        }
-        shell.until(&works, |code, _| code == 0)?;
-        Ok(question)
-    }
-}
-
-/// A script that succeeds only if `object`, such as `pod/web`, works as intended.
-fn works(object: &str) -> String {
-    let field = |path: &str| format!("$(kubectl get {object} -o jsonpath={{{path}}})");
-    match object.split('/').next().unwrap_or_default() {
-        "pod" => format!("kubectl wait {object} --for=condition=Ready --timeout=0"),
-        "job" => format!("kubectl wait {object} --for=condition=Complete --timeout=0"),
-        "service" => format!("curl -fsS -m 3 {}", field(".spec.clusterIP")),
-        "ingress" => format!(
-            "curl -fsS -m 3 -H Host:{} 127.0.0.1",
-            field(".spec.rules[0].host")
-        ),
-        _ => format!(
-            "kubectl rollout status {object} --watch=false | grep -E 'successfully|complete[: ]'"
-        ),
-    }
 }

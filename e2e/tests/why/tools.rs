@@ -58,6 +58,7 @@ fn advice_suits_the_tool_that_manages_an_object() -> Result<()> {
     let shop = Shell::new(&cluster, "shop")?;
     helm(&shop)?;
     refused_replacement(&shop)?;
+    applier_and_undo(&Shell::new(&cluster, "applied")?)?;
     webhook(&shop)?;
     custom_objects(&data)
 }
@@ -70,9 +71,7 @@ fn follow(shell: &Shell<'_>, finding: &Value, values: &[(&str, &str)]) -> Result
     let filled = values.iter().fold(command.to_owned(), |text, (from, to)| {
         text.replace(from, to)
     });
-    shell
-        .run(&format!("helm() {{ helm-4 \"$@\"; }}; {filled}"))
-        .map(drop)
+    shell.run(&filled).map(drop)
 }
 
 fn helm(shell: &Shell<'_>) -> Result<()> {
@@ -105,6 +104,11 @@ fn helm(shell: &Shell<'_>) -> Result<()> {
     let upgrade = "helm-4 upgrade store ./chart --set image=docker.io/corten/demo:1";
     shell.run(&format!("{upgrade} --wait"))?;
 
+    step("the rollback that the change's line offers works too");
+    shell.run("helm-4 upgrade store ./chart --set image=corten/Demo:1")?;
+    take_back(shell, "deployment/web", "")?;
+    shell.run(&format!("{upgrade} --wait"))?;
+
     step("a Helm that was killed leaves a release that the suggested rollback frees");
     shell.run(
         "helm-4 upgrade store ./chart --set image=corten/Demo:1 --wait & pid=$!
@@ -122,6 +126,50 @@ fn helm(shell: &Shell<'_>) -> Result<()> {
     })?;
     shell
         .expect("corten why release/stor", 2, &["Did you mean store?"])
+        .map(drop)
+}
+
+/// Runs the command that takes back the change which has given `deployment` an invalid image, with `flags` added.
+fn take_back(shell: &Shell<'_>, deployment: &str, flags: &str) -> Result<String> {
+    let finding = until_cause(shell, deployment, "InvalidImageName")?;
+    let command = finding["change"]["command"].as_str();
+    let command = command.with_context(|| finding.to_string())?;
+    shell.run(&format!("{command} {flags}"))?;
+    shell.run(&format!(
+        "kubectl rollout status {deployment} --timeout 200s"
+    ))?;
+    Ok(command.to_owned())
+}
+
+fn applier_and_undo(shell: &Shell<'_>) -> Result<()> {
+    step(
+        "the fix for an object of server-side apply works, and so does the next apply with the same change",
+    );
+    let apply = |image: &str| {
+        std::fs::write(
+            shell.dir.join("web.yaml"),
+            DEPLOYMENT.replace("{{ .Values.image }}", image),
+        )?;
+        shell.run("kubectl apply --server-side --field-manager pipeline -f web.yaml")
+    };
+    apply("corten/Demo:1")?;
+    let finding = until_cause(shell, "deployment/web", "InvalidImageName")?;
+    has(
+        &finding.to_string(),
+        &["belongs to the field manager pipeline"],
+    )?;
+    follow(shell, &finding, &[("<IMAGE>", "corten/demo:1")])?;
+    shell.run("kubectl rollout status deployment/web --timeout 200s")?;
+    apply("corten/demo:1")?;
+
+    step("the offered undo takes back the change that is to blame, and not a later one");
+    shell.run("sleep 7; kubectl set image deployment/web web=corten/Demo:2")?;
+    take_back(shell, "deployment/web", "--yes")?;
+    shell.run("sleep 7; kubectl set image deployment/web web=corten/Demo:3")?;
+    shell.run("sleep 7; kubectl scale deployment/web --replicas 2")?;
+    has(&take_back(shell, "deployment/web", "--yes")?, &["--change"])?;
+    shell
+        .expect("kubectl get deployment web", 0, &["2/2"])
         .map(drop)
 }
 

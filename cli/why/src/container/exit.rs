@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::{Subject, command, heap, image, probe};
 use crate::finding::Cause;
+use crate::limits::MemoryShortage;
 use crate::reason::Reason;
 use crate::text::or_empty;
 
@@ -57,25 +58,15 @@ fn out_of_memory(subject: &Subject<'_>) -> Cause {
     // the limit that it ran into.
     let limit = quantity::of(limits, "memory")
         .filter(|limit| peak.is_none_or(|peak| peak >= limit / 10 * 9));
-    let (reason, summary, field) = match limit {
-        Some(limit) => (
-            Reason::OutOfMemory,
-            format!(
-                "{name} ran out of memory, with a limit of {}",
-                format_size(limit)
-            ),
-            "limits",
-        ),
-        None => (
-            Reason::NodeOutOfMemory,
-            format!("{name} was killed when its pod or node ran out of memory"),
-            "requests",
-        ),
+    let MemoryShortage {
+        reason,
+        limit: reached,
+        command,
+    } = MemoryShortage::of(subject.case, subject.spec, limit);
+    let summary = match reached {
+        Some(reached) => format!("{name} ran out of memory, with a limit of {reached}"),
+        None => format!("{name} was killed when its pod or node ran out of memory"),
     };
-    let command = subject
-        .case
-        .owner
-        .set_resource(subject.case.spec, subject.spec, field, "memory");
     if let Some(cause) = limit.and_then(|limit| heap::too_large(subject, limit)) {
         let advice = "Lower the heap to about three quarters of the limit, or raise the limit.";
         return cause.fix(advice, command);

@@ -136,8 +136,7 @@ fn failure(subject: &Subject<'_>, kind: Kind) -> Option<(Cause, bool)> {
     }
     // The log may say why the program does not answer. That of a killed container is the previous run's.
     let message = if probe.exec.is_some() { got } else { "" };
-    let previous = kind != Kind::Readiness && subject.status.restart_count > 0;
-    let cause = subject.with_output(cause, message, Some(previous));
+    let cause = subject.with_output(cause, message, Some(kind.has_killed(subject)));
     Some((more_time(subject, kind, probe, got, cause), false))
 }
 
@@ -248,7 +247,8 @@ fn more_time(subject: &Subject<'_>, kind: Kind, probe: &Probe, got: &str, cause:
             subject.patch(json!({"startupProbe": startup})),
         )
     } else {
-        cause.inspect("See what the program says.", subject.logs_command(false))
+        let command = subject.logs_command(kind.has_killed(subject));
+        cause.inspect("See what the program says.", command)
     }
 }
 
@@ -282,6 +282,11 @@ impl Kind {
             Self::Liveness => subject.spec.liveness_probe.as_ref(),
             Self::Readiness => subject.spec.readiness_probe.as_ref(),
         }
+    }
+
+    /// Whether a failure of this probe ends a run, and the container has been restarted.
+    fn has_killed(self, subject: &Subject<'_>) -> bool {
+        self != Self::Readiness && subject.status.restart_count > 0
     }
 
     fn word(self) -> &'static str {

@@ -136,11 +136,13 @@ impl Failure<'_> {
                 cause(Reason::BackendProtocol, "its pods do not understand the ingress's requests"),
                 "If they expect TLS, say so. For gRPC, the value is GRPC.",
                 "backend-protocol=HTTPS",
+                "If they expect TLS, give their Service a BackendTLSPolicy. For gRPC, use a GRPCRoute.",
             ),
             (RouteFault::Handshake, _) if !self.is_over() => self.annotate(
                 cause(Reason::BackendProtocol, "the TLS handshake with its pods fails"),
                 "If they serve plain HTTP, do not ask for TLS.",
                 "backend-protocol=HTTP",
+                "If they serve plain HTTP, remove the BackendTLSPolicy of their Service. Otherwise check its host name and certificates.",
             ),
             (RouteFault::PodStatus, 500..) if !self.is_over() => self.server_errors()?,
             (RouteFault::RedirectLoop, _) if !self.is_over() => {
@@ -153,6 +155,7 @@ impl Failure<'_> {
                 cause(Reason::BackendTimeout, "its pods take longer to answer than the route allows"),
                 "If such requests are meant to take that long, wait for them.",
                 "proxy-read-timeout=<SECONDS>",
+                "If such requests are meant to take that long, raise the timeouts of the route's rule.",
             ),
             (RouteFault::Rejected, _) => self.rejected()?,
             (RouteFault::Refused | RouteFault::ConnectTimeout, _) if self.is_total() && self.seen.repeats.seconds_since_last < 30 => {
@@ -171,12 +174,13 @@ impl Failure<'_> {
         })
     }
 
-    /// Adds a fix to `cause` that sets one of ingress-nginx's annotations. A route of the Gateway API has none of those.
-    fn annotate(&self, cause: Cause, advice: &str, setting: &str) -> Cause {
+    /// Adds a fix to `cause` that sets one of ingress-nginx's annotations. A route of the Gateway API has none of those,
+    /// and gets `route_advice` instead.
+    fn annotate(&self, cause: Cause, advice: &str, setting: &str, route_advice: &str) -> Cause {
         let foreign = self.ingress().and_then(|it| paths::foreign_annotation(&it));
         let cause = cause.lines(foreign.map(|it| format!("Note that {}.", it.summary)));
         if !self.object.is::<Ingress>() {
-            return cause.inspect(advice, self.object.kubectl("get", "-o yaml"));
+            return cause.inspect(route_advice, self.object.kubectl("get", "-o yaml"));
         }
         let arguments = format!("--overwrite {PREFIX}{setting}");
         cause.fix(advice, self.object.change("annotate", &arguments))
@@ -297,6 +301,7 @@ impl Failure<'_> {
                 cause("the ingress refuses request bodies that are larger than the route allows"),
                 "If such uploads are wanted, raise the limit. Its default is 1m.",
                 "proxy-body-size=<SIZE>",
+                "Send smaller requests.",
             ),
             403 => cause("the ingress refuses clients by the route's source ranges or authentication")
                 .inspect("Behind a load balancer, the ingress sees the client's address only if it trusts that proxy.", show),

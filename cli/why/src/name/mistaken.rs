@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::selector::LabelMap;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
+use serde_json::json;
 
 use super::{Caller, ClusterName};
-use crate::finding::{Cause, ObjectRef};
+use crate::finding::{Cause, Command, ObjectRef, kubectl};
 use crate::owner::Workload;
 use crate::reason::Reason;
-use crate::text::or_empty;
+use crate::text::{or_empty, quote};
 
 impl Caller<'_> {
     /// Returns a cause if `host` names a pod or a workload, which cluster DNS does not know.
@@ -47,8 +50,7 @@ impl Caller<'_> {
         let selecting = services.iter().filter(selects_it);
         let Some(service) = selecting.min_by_key(|it| it.metadata.name.as_ref() != subdomain)
         else {
-            let advice = "Only Services have names in DNS. Create one for it.";
-            return Some(cause.fix(advice, object.kubectl("expose", "--port=<PORT>")));
+            return Some(expose(cause, &object, labels));
         };
         let right = service.metadata.name();
         let is_headless = or_empty(&service.spec.as_ref()?.cluster_ip) == "None";
@@ -100,4 +102,28 @@ impl Caller<'_> {
             &right,
         ))
     }
+}
+
+/// Adds a fix to `cause` that creates a Service with the name of `object`, a pod or a workload whose pods have `labels`.
+fn expose(cause: Cause, object: &ObjectRef, labels: Option<LabelMap>) -> Cause {
+    let advice = "Only Services have names in DNS. Create one for it.";
+    let short = object.kubectl("expose", "--port=<PORT>");
+    let mut selector = labels.unwrap_or_default();
+    if object.is::<Deployment>() {
+        return cause.fix(advice, short);
+    }
+    if object.is::<Pod>() && selector.is_empty() {
+        let label = quote(&format!("app.kubernetes.io/instance={}", object.name));
+        return cause.fix(advice, object.change("label", &label).then(short));
+    }
+    // `kubectl expose` refuses StatefulSets, DaemonSets and Jobs. For a pod, it would select the hash of one revision.
+    selector.retain(|key, _| !key.ends_with("hash"));
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": object.name},
+        "spec": {"selector": selector, "ports": [{"port": "<PORT>"}]}});
+    let create = format!(
+        "echo {} | {} create -f -",
+        quote(&service.to_string()),
+        kubectl(&object.namespace)
+    );
+    cause.fix(advice, Command::from(create).with_number("<PORT>"))
 }

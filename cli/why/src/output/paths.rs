@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{Failure, has_any, missing_file, observed_mounts};
 use crate::environment::{Mount, mounts};
 use crate::finding::{Cause, Command};
+use crate::owner::container_patch;
 use crate::reason::Reason;
 use crate::text::{list, or_empty, similar};
 
@@ -21,6 +22,18 @@ const SYSTEM_DIRECTORIES: [&str; 9] = [
     "/lib",
     "/lib64",
     "/usr/lib",
+];
+/// The beginnings of the directories in which an image has no files that its program needs.
+const SCRATCH_PREFIXES: [&str; 9] = [
+    "/.",
+    "/run",
+    "/tmp",
+    "/var/cache",
+    "/var/lib/",
+    "/var/log",
+    "/var/run",
+    "/var/spool",
+    "/var/tmp",
 ];
 /// Words in lower case with which programs report a call that the kernel has denied.
 pub(super) const DENIED: [&str; 6] = [
@@ -164,10 +177,6 @@ impl Place<'_> {
         mount.files(self.failure.case.snapshot, self.failure.namespace())
     }
 
-    fn edit(&self) -> Command {
-        self.failure.case.owner.object.change("edit", "")
-    }
-
     /// A command that replaces `mount` with `others`.
     fn remount(&self, mount: &Mount<'_>, others: impl IntoIterator<Item = VolumeMount>) -> Command {
         let mut entries = vec![json!({"mountPath": mount.mount.mount_path, "$patch": "delete"})];
@@ -201,12 +210,8 @@ impl Place<'_> {
                 mount.path()
             );
             let advice = "Each key is a file of the same name. Correct the key, or the path that the program reads.";
-            return Some(
-                failure
-                    .cause(Reason::MissingKey, summary)
-                    .lines(hint)
-                    .fix(advice, self.edit()),
-            );
+            let cause = failure.cause(Reason::MissingKey, summary).lines(hint);
+            return Some(failure.edit(cause, advice));
         }
         let summary = format!(
             "the volume {volume} hides the image's directory {}",
@@ -240,9 +245,9 @@ impl Place<'_> {
             {
                 return None;
             }
-            _ => cause.fix(
+            _ => failure.edit(
+                cause,
                 "If the image has the missing file, mount the volume on a directory of its own.",
-                self.edit(),
             ),
         })
     }
@@ -337,7 +342,11 @@ impl Place<'_> {
         } else {
             0o400
         };
-        let patch = json!({"volumes": [{"name": name, field: {"defaultMode": private}}]});
+        let mut patch = json!({"volumes": [{"name": name, field: {"defaultMode": private}}]});
+        let context = failure.case.spec.security_context.as_ref();
+        if let (Some(user), None) = (failure.user(), context.and_then(|it| it.fs_group)) {
+            patch["securityContext"] = json!({"fsGroup": user});
+        }
         let advice = format!("Set defaultMode to {private:04o}, which is {private} in JSON.");
         Some(
             failure
@@ -374,31 +383,42 @@ impl Place<'_> {
                 "the volume {} is from a ConfigMap or Secret, and so read-only",
                 volume.name
             ));
-            return Some(cause.fix("Copy its files into an emptyDir with an init container, or let the program write elsewhere.", self.edit()));
+            let advice = "Copy its files into an emptyDir with an init container, or let the program write elsewhere.";
+            return Some(failure.edit(cause, advice));
         }
         let is_claimed_so = volume
             .persistent_volume_claim
             .as_ref()
             .is_some_and(|it| it.read_only == Some(true));
-        (mount.mount.read_only == Some(true) || is_claimed_so).then(|| {
-            cause(format!("the volume {} is mounted read-only", volume.name)).fix(
-                "If it may change those files, remove `readOnly`.",
-                self.edit(),
-            )
-        })
+        if mount.mount.read_only != Some(true) && !is_claimed_so {
+            return None;
+        }
+        let entry =
+            json!({"volumeMounts": [{"mountPath": mount.mount.mount_path, "readOnly": null}]});
+        let mut patch = container_patch(failure.case.spec, failure.container, entry);
+        if is_claimed_so {
+            patch["volumes"] =
+                json!([{"name": volume.name, "persistentVolumeClaim": {"readOnly": null}}]);
+        }
+        let cause = cause(format!("the volume {} is mounted read-only", volume.name));
+        Some(cause.fix(
+            "If it may change those files, remove `readOnly`.",
+            failure.case.owner.patch(patch),
+        ))
     }
 
     /// Adds a fix to `cause` that puts an empty volume under the path.
     fn with_empty_dir(&self, cause: Cause) -> Cause {
         let parent = self.path.rsplit_once('/').map_or("", |(parent, _)| parent);
         let directory = if parent.is_empty() { self.path } else { parent };
-        let is_scratch = ["/tmp", "/run", "/var/", "/."]
-            .iter()
-            .any(|it| directory.starts_with(it))
-            || parent.is_empty();
-        if !is_scratch {
-            // An empty volume there would hide files that the program needs.
-            return cause.fix("Give it a volume to write to.", self.edit());
+        // A mount directly on the path makes it a directory, which is wrong for a file such as /app.pid.
+        let is_file =
+            directory == self.path && directory.trim_start_matches(['/', '.']).contains('.');
+        let is_scratch =
+            parent.is_empty() || SCRATCH_PREFIXES.iter().any(|it| directory.starts_with(it));
+        if is_file || !is_scratch {
+            // Outside the scratch directories, an empty volume would hide files that the program needs.
+            return self.failure.edit(cause, "Give it a volume to write to.");
         }
         let name = format!(
             "scratch{}",
@@ -408,7 +428,7 @@ impl Place<'_> {
         );
         let name = format!("{name:.60}").trim_end_matches('-').to_owned();
         let case = self.failure.case;
-        let mut spec = crate::owner::container_patch(
+        let mut spec = container_patch(
             case.spec,
             self.failure.container,
             json!({"volumeMounts": [{"name": name, "mountPath": directory}]}),

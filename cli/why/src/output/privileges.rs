@@ -105,10 +105,7 @@ fn low_port(failure: &Failure<'_>, context: &SecurityContext, lower: &str) -> Op
     let summary = format!("{} may not listen on a port below 1024", failure.name());
     let cause = failure.cause(Reason::MissingPrivilege, summary);
     if case.spec.host_network == Some(true) {
-        return Some(cause.fix(
-            "Let it listen on a higher port.",
-            case.owner.object.change("edit", ""),
-        ));
+        return Some(failure.edit(cause, "Let it listen on a higher port."));
     }
     let present = case
         .spec

@@ -2,7 +2,8 @@
 
 use corten_api::rules::pod::{is_active, long_running_containers};
 use corten_api::rules::storage::pod_claims;
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
@@ -117,6 +118,12 @@ fn locked_volume(failure: &Failure<'_>, line: &str) -> Option<Cause> {
         cause("a rolling update keeps the old pod until the new one is ready".to_owned()).fix(
             "Use the strategy Recreate. No pod then serves until the new one is ready.",
             owner.patch(&patch).replacing(owner),
+        )
+    } else if owner.is::<DaemonSet>() || owner.is::<Job>() || owner.is::<CronJob>() {
+        let cause = cause("all its pods have that one claim".to_owned());
+        failure.advise(
+            cause,
+            "Give each pod a volume of its own, or run one pod at a time.",
         )
     } else {
         cause("all its replicas have that one claim".to_owned()).fix(

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{FAILURES, Failure, has_any};
 use crate::environment;
-use crate::finding::{Cause, ObjectRef};
+use crate::finding::Cause;
 use crate::reason::Reason;
 use crate::text::{or_empty, words};
 
@@ -110,13 +110,8 @@ fn unexpanded(failure: &Failure<'_>, line: &str) -> Option<Cause> {
         "{} gets the text {reference}, and not the variable's value",
         container.name
     );
-    let object: &ObjectRef = &failure.case.owner.object;
-    Some(
-        failure
-            .cause(Reason::UnexpandedVariable, summary)
-            .evidence(evidence)
-            .fix(advice, object.change("edit", "")),
-    )
+    let cause = failure.cause(Reason::UnexpandedVariable, summary);
+    Some(failure.edit(cause.evidence(evidence), &advice))
 }
 
 /// Returns a cause if `line` has a value that stands between quotes in a variable or an argument.

@@ -26,7 +26,7 @@ pub(super) fn cause(case: &Case<'_>, message: &str) -> Option<Cause> {
             )
             .inspect(
                 "The answer is final. Remove its reason, then replace the pod.",
-                requests,
+                format!("{requests} -o yaml"),
             )
         } else {
             cause(

@@ -12,7 +12,7 @@ use crate::finding::{Cause, FINDINGS_MAX, Finding, kubectl};
 use crate::owner::Case;
 use crate::reason::Reason;
 use crate::snapshot::Lookup;
-use crate::text::{list, or_empty};
+use crate::text::{list, or_empty, quote};
 
 /// The findings for the pod's PersistentVolumeClaims that are unusable on any node.
 pub(super) fn unusable_claims(Case { snapshot, pod, .. }: &Case<'_>) -> Vec<Finding> {
@@ -80,6 +80,10 @@ pub(super) fn volumes(case: &Case<'_>, node: &str, conflict: &Conflict) -> Cause
         )
         .evidence(format!("{node}: {}", conflict.text())),
     };
+    // A volume that is declared in the pod itself can exceed a node's limit too.
+    if storage::pod_claims(case.pod).next().is_none() {
+        return cause.describe(&case.object);
+    }
     match case
         .owner
         .scale_to_available()
@@ -88,12 +92,23 @@ pub(super) fn volumes(case: &Case<'_>, node: &str, conflict: &Conflict) -> Cause
         Some(command) => cause.fix("Only one replica can have it.", command),
         None => cause.inspect(
             "Look at the claims and their volumes.",
-            format!(
-                "{} describe persistentvolumeclaims",
-                kubectl(&object.namespace)
-            ),
+            describe_claims(case),
         ),
     }
+}
+
+/// A command that describes the claims of the pod, and the volumes that they are bound to.
+fn describe_claims(case: &Case<'_>) -> String {
+    let namespace = &case.object.namespace;
+    let mut command = format!("{} describe", kubectl(namespace));
+    for (_, name) in storage::pod_claims(case.pod) {
+        command += &format!(" {}", quote(&format!("pvc/{name}")));
+        let claim = case.snapshot.get::<PersistentVolumeClaim>(namespace, &name);
+        if let Some(volume) = claim.as_deref().and_then(storage::claim::volume_name) {
+            command += &format!(" {}", quote(&format!("pv/{volume}")));
+        }
+    }
+    command
 }
 
 /// Returns a cause if a ResourceClaim of the pod, its template or its DeviceClass does not exist, or if the claim is

@@ -19,6 +19,8 @@ use crate::text::{list, or_empty, quote};
 
 /// The pods of a group and the group itself are created within about this many seconds of each other.
 const ARRIVAL_SECONDS: i64 = 10;
+/// The columns with which kubectl shows the PodGroup that each pod names.
+const GROUP_COLUMNS: &str = "NAME:.metadata.name,GROUP:.spec.schedulingGroup.podGroupName";
 
 /// The findings for what keeps the scheduler from attempting the pod's PodGroup. `None` if the pod has no group, or
 /// nothing keeps the group from being attempted.
@@ -143,7 +145,10 @@ pub(crate) fn incomplete(
     Some(match active {
         0 => cause.inspect(
             "Create pods that name it in spec.schedulingGroup.",
-            format!("{} get pods", kubectl(&object.namespace)),
+            format!(
+                "{} get pods -o custom-columns={GROUP_COLUMNS}",
+                kubectl(&object.namespace)
+            ),
         ),
         _ => cause.fix(
             "Create the others, or let it start with these.",
@@ -257,7 +262,8 @@ fn missing(case: &Case<'_>, group: &ObjectRef, pods: &[Arc<Pod>]) -> Cause {
 }
 
 fn mismatch(group: &ObjectRef, evidence: String) -> Cause {
-    let columns = "NAME:.metadata.name,GROUP:.spec.schedulingGroup.podGroupName,CLASS:.spec.priorityClassName,SCHEDULER:.spec.schedulerName";
+    let columns =
+        format!("{GROUP_COLUMNS},CLASS:.spec.priorityClassName,SCHEDULER:.spec.schedulerName");
     Cause::new(Reason::PodGroupMismatch, group, format!("the pods of {group} differ from it or from each other"))
         .evidence(evidence)
         .inspect(

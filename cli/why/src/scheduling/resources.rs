@@ -5,15 +5,15 @@ use corten_api::rules::{MetaExt, host_port, pod, quantity};
 use corten_scheduler::core::explain::Reason as SchedulerReason;
 use corten_scheduler::core::resources::Shortage;
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Container, Pod};
-use serde_json::json;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use serde_json::{Value, json};
 
 use super::Details;
 use crate::finding::{Cause, Command, KUBECTL, ObjectRef};
 use crate::owner::{Case, Owner, containers};
 use crate::reason::Reason;
 use crate::snapshot::{Key, Snapshot};
-use crate::text::list;
+use crate::text::{list, quote};
 
 /// Builds the cause for a pod whose request of a resource fits on no node. `short` is what is lacking on `node`, the
 /// node that comes closest.
@@ -106,35 +106,45 @@ pub(super) fn host_ports(
     }: &Case<'_>,
 ) -> Cause {
     let ports = list(host_port::of_pod(pod).iter().map(|it| it.port));
-    let first = pod::long_running_containers(spec).find(|container| {
-        container
-            .ports
-            .iter()
-            .flatten()
-            .any(|port| port.host_port.is_some())
-    });
-    // A DaemonSet's port is its purpose.
-    let drop = first
-        .filter(|_| spec.host_network != Some(true) && !owner.object.is::<DaemonSet>())
-        .map(|container| {
-            let ports = container
-                .ports
-                .iter()
-                .flatten()
-                .map(|it| json!({"containerPort": it.container_port, "hostPort": null}));
-            owner.patch_container(spec, container, json!({"ports": Vec::from_iter(ports)}))
-        });
+    let drop = (spec.host_network != Some(true)).then(|| owner.patch(without_host_ports(spec)));
     let summary = format!("the host port {ports} is taken on every node");
     let cause = Cause::new(Reason::HostPortTaken, &owner.object, summary).lines(
         snapshot.cached(Key::PortHolder(owner.object.clone()), || {
             holder(snapshot, pod)
         }),
     );
+    // A DaemonSet's port is its purpose.
     if owner.object.is::<DaemonSet>() {
         let advice = "Choose another port, or remove the pods that have this one.";
-        return cause.inspect(advice, format!("{KUBECTL} get pods -A -o wide"));
+        let columns = quote(
+            "custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name,NODE:.spec.nodeName,HOST-PORTS:..hostPort",
+        );
+        return cause.inspect(advice, format!("{KUBECTL} get pods -A -o {columns}"));
     }
     fewer(owner, cause, drop)
+}
+
+/// A patch of `spec` that removes the host ports of all its containers.
+fn without_host_ports(spec: &PodSpec) -> Value {
+    let init_containers = spec.init_containers.as_deref().unwrap_or_default();
+    let mut patch = json!({});
+    for (field, containers) in [
+        ("initContainers", init_containers),
+        ("containers", &spec.containers),
+    ] {
+        let entries = Vec::from_iter(containers.iter().filter_map(|container| {
+            let ports = container.ports.iter().flatten();
+            let ports = ports
+                .filter(|port| port.host_port.is_some())
+                .map(|port| json!({"containerPort": port.container_port, "hostPort": null}));
+            let ports = Vec::from_iter(ports);
+            (!ports.is_empty()).then(|| json!({"name": container.name, "ports": ports}))
+        }));
+        if !entries.is_empty() {
+            patch[field] = json!(entries);
+        }
+    }
+    patch
 }
 
 /// A sentence about a running pod that has one of the host ports of `pod`.

@@ -187,7 +187,7 @@ pub(crate) fn outside_refusal(
     let peers = json!([{"ipBlock": {"cidr": format!("{peer}/{prefix}")}}]);
     Some(cause.fix(
         "If this traffic is wanted, allow it.",
-        check.allow(&info, direction, peers),
+        check.allow(&info, refusing.first()?, direction, peers),
     ))
 }
 
@@ -269,26 +269,27 @@ impl Check<'_> {
 
     fn refused(&self, client: &PodInfo, connection: &Connection<'_>) -> Option<Cause> {
         let is_ingress = client.node.is_empty();
-        let (direction, refusing) = [Direction::Egress, Direction::Ingress]
-            .into_iter()
-            .find_map(
-                |direction| match evaluate(self.policies, connection, direction) {
-                    Verdict::Refused(by) => Some((direction, by)),
-                    _ => None,
-                },
-            )?;
+        let mut refusing = Vec::new();
+        let mut commands = Vec::new();
+        for (direction, subject, peer) in [
+            (Direction::Egress, client, self.server),
+            (Direction::Ingress, self.server, client),
+        ] {
+            let Verdict::Refused(by) = evaluate(self.policies, connection, direction) else {
+                continue;
+            };
+            let peers = json!([{"namespaceSelector": {"matchLabels": {NAMESPACE_LABEL: peer.namespace()}},
+                "podSelector": {"matchLabels": stable_labels(peer)}}]);
+            commands.push(self.allow(subject, by.first()?, direction, peers));
+            if refusing.is_empty() {
+                refusing = by;
+            }
+        }
         let who = if is_ingress {
             "the ingress".to_owned()
         } else {
             format!("pod/{}", client.metadata.name())
         };
-        let (subject, peer) = if direction == Direction::Ingress {
-            (self.server, client)
-        } else {
-            (client, self.server)
-        };
-        let peer = json!([{"namespaceSelector": {"matchLabels": {NAMESPACE_LABEL: peer.namespace()}},
-            "podSelector": {"matchLabels": stable_labels(peer)}}]);
         let names = list(refusing.iter().map(|it| it.metadata.name()));
         let cause = Cause::new(
             Reason::NetworkPolicy,
@@ -300,7 +301,7 @@ impl Check<'_> {
         );
         Some(cause.lines(explain(self.policies, connection).1).fix(
             "If this traffic is wanted, allow it.",
-            self.allow(subject, direction, peer),
+            commands.join(" && "),
         ))
     }
 
@@ -344,6 +345,7 @@ impl Check<'_> {
             "Allow the clients. This admits the pods of the namespace.",
             self.allow(
                 self.server,
+                refusing.first()?,
                 Direction::Ingress,
                 json!([{"podSelector": {}}]),
             ),
@@ -351,8 +353,24 @@ impl Check<'_> {
     }
 
     /// A command that creates a NetworkPolicy for the pod `subject`, with one rule that allows `peers` on the checked
-    /// port in `direction`.
-    fn allow(&self, subject: &PodInfo, direction: Direction, peers: Value) -> String {
+    /// port in `direction`. A policy isolates each pod that it selects, so the new one selects only pods that the policy
+    /// `refusing` isolates already.
+    fn allow(
+        &self,
+        subject: &PodInfo,
+        refusing: &NetworkPolicy,
+        direction: Direction,
+        peers: Value,
+    ) -> String {
+        let isolated = refusing
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.pod_selector.clone());
+        let mut selector = isolated.unwrap_or_default();
+        selector
+            .match_labels
+            .get_or_insert_default()
+            .extend(stable_labels(subject));
         let (type_, rules, side) = if direction == Direction::Ingress {
             ("Ingress", "ingress", "from")
         } else {
@@ -361,7 +379,7 @@ impl Check<'_> {
         let rule = json!({side: peers, "ports": [{"port": self.port, "protocol": self.protocol.to_uppercase()}]});
         let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
             "metadata": {"generateName": format!("allow-{}-", self.port)},
-            "spec": {"podSelector": {"matchLabels": stable_labels(subject)}, "policyTypes": [type_], rules: [rule]}});
+            "spec": {"podSelector": selector, "policyTypes": [type_], rules: [rule]}});
         format!(
             "echo {} | {} create -f -",
             quote(&policy.to_string()),

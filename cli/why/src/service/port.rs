@@ -311,6 +311,14 @@ pub(crate) fn target(port: &ServicePort, pod: &Pod) -> Option<i32> {
     }
 }
 
+/// The TCP port of a Service that a client has probably meant by `wrong`, which is none of its `ports`. That is the port
+/// with this `targetPort`, or else the first.
+pub(crate) fn meant(ports: &[ServicePort], wrong: Option<i32>) -> Option<&ServicePort> {
+    let is_tcp = |port: &&ServicePort| Protocol::of_port(port.protocol.as_deref()) == Protocol::Tcp;
+    let tcp_ports = ports.iter().filter(is_tcp);
+    tcp_ports.min_by_key(|port| port.target_port != wrong.map(IntOrString::Int))
+}
+
 /// Adds a fix to `cause` that points the Service port's `targetPort` at another port which `pod` declares.
 fn to_declared(subject: &Subject<'_>, port: &ServicePort, pod: &Pod, cause: Cause) -> Cause {
     let ports = declared(port, pod);
@@ -327,16 +335,33 @@ fn to_declared(subject: &Subject<'_>, port: &ServicePort, pod: &Pod, cause: Caus
 /// Adds a fix to `cause` that points the Service port's `targetPort` at the one of `candidates` that no other port of the
 /// Service has. If there is not exactly one, the user must choose.
 fn retarget(subject: &Subject<'_>, port: &ServicePort, cause: Cause, candidates: &[i32]) -> Cause {
+    let ports = subject.spec.ports.as_deref().unwrap_or_default();
+    let others = || ports.iter().filter(|it| *it != port);
     let is_taken = |number: i32| {
-        let mut others = subject.spec.ports.iter().flatten().filter(|it| *it != port);
-        others.any(|it| it.target_port == Some(IntOrString::Int(number)))
+        others().any(|it| {
+            it.protocol == port.protocol && it.target_port == Some(IntOrString::Int(number))
+        })
     };
     let free = Vec::from_iter(candidates.iter().filter(|it| !is_taken(**it)));
     let other = match free[..] {
         [only] => json!(only),
         _ => json!("<PORT>"),
     };
-    let patch = json!({"spec": {"ports": [{"port": port.port, "targetPort": other}]}});
-    let command = subject.object.patch(&patch).with_number("<PORT>");
-    cause.fix("Target the port that the program listens on.", command)
+    // A strategic merge patch finds a port by its number alone, which a TCP port and a UDP port may share.
+    let is_shared = others().any(|it| it.port == port.port);
+    let command = match ports.iter().position(|it| it == port) {
+        Some(position) if is_shared => {
+            let path = format!("/spec/ports/{position}/targetPort");
+            let patch = json!([{"op": "add", "path": path, "value": other}]);
+            subject.object.json_patch(&patch)
+        }
+        _ => {
+            let patch = json!({"spec": {"ports": [{"port": port.port, "targetPort": other}]}});
+            subject.object.patch(&patch)
+        }
+    };
+    cause.fix(
+        "Target the port that the program listens on.",
+        command.with_number("<PORT>"),
+    )
 }

@@ -20,7 +20,7 @@
 
 # ask: node/h1
 # says: no cloud controller manager runs
-# says: why -n kube-system pod/hcloud-cloud-controller-manager-1
+# says: why pod/hcloud-cloud-controller-manager-1 -n kube-system
 - kind: Node
   metadata: {name: h1}
   spec: {taints: [{key: node.cloudprovider.kubernetes.io/uninitialized, effect: NoSchedule}]}

@@ -1,0 +1,22 @@
+# The DaemonSet has a new template, and the update strategy OnDelete.
+#
+# after: kubectl wait daemonset/web --for jsonpath={.status.numberReady}=2 --timeout 120s; kubectl set env daemonset/web COLOR=blue
+# ask: daemonset/web
+# cause: OutdatedPod
+# says: OnDelete
+# works: for pod in $(kubectl get pods -o name); do kubectl exec $pod -- sh -c '[ $COLOR = blue ]'; done; kubectl wait daemonset/web --for jsonpath={.status.numberReady}=2 --timeout=0
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: web}
+spec:
+  updateStrategy: {type: OnDelete}
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers:
+      - name: web
+        image: corten/demo:1
+        env: [{name: COLOR, value: red}]
+        readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 2}

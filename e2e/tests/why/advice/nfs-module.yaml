@@ -1,0 +1,35 @@
+# An upgrade has removed the modules of the kernel that still runs.
+#
+# in memory: apiserver
+# after: kubectl patch event web -p "{involvedObject: {uid: $(kubectl get pod web -o jsonpath={.metadata.uid})}}"
+# ask: pod/web
+# cause: NfsClientMissing
+# environment: MODPROBE_OPTIONS=--dirname=$PWD
+# exits: 1
+# shows: Module nfs not found in directory
+apiVersion: v1
+kind: Node
+metadata: {name: h1}
+status:
+  conditions:
+  - {type: Ready, status: "True"}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web}
+spec:
+  nodeName: h1
+  volumes: [{name: data, nfs: {server: nas, path: /media}}]
+  containers:
+  - name: web
+    image: corten/demo:1
+    volumeMounts: [{name: data, mountPath: /data}]
+---
+apiVersion: v1
+kind: Event
+metadata: {name: web}
+involvedObject: {apiVersion: v1, kind: Pod, namespace: nfs-module, name: web}
+type: Warning
+reason: FailedMount
+message: >-
+  MountVolume.SetUp failed for volume "data" : NFS share "nas:/media": the node's kernel lacks the module nfs

@@ -1,0 +1,33 @@
+# The ClusterRoleBinding names the ServiceAccount in the wrong namespace.
+#
+# after: kubectl rollout status deployment/web; kubectl config view --flatten > own; kubectl --kubeconfig own config set-credentials pod; kubectl --kubeconfig own config set-context --current --user pod
+# after: echo 'kubectl --kubeconfig own --token $(kubectl exec deployment/web -- cat /var/run/secrets/kubernetes.io/serviceaccount/token) get pods -A' > request
+# after: for try in 1 2 3; do sh request || :; done
+# ask: deployment/web
+# cause: AccessDenied
+# says: but the pod runs in
+# edit: s/namespace: default/namespace: rbac-cluster-subject/
+# works: sh request
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: rbac-cluster-subject}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: rbac-cluster-subject}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: view}
+subjects: [{kind: ServiceAccount, name: rbac-cluster-subject, namespace: default}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      serviceAccountName: rbac-cluster-subject
+      containers:
+      - name: web
+        image: corten/demo:1

@@ -1,0 +1,48 @@
+# The listener's wildcard does not cover the domain itself, which the HTTPRoute has.
+#
+# after: kubectl rollout status deployment/web
+# ask: httproute/web
+# cause: RouteRefused
+# says: A wildcard does not cover
+# shows: - route-wildcard.example.com
+# fix: kubectl patch gateway/edge --type json -p '[{"op": "replace", "path": "/spec/listeners/0/hostname", "value": "route-wildcard.example.com"}]'
+# works: curl -fsS -m 5 -H Host:route-wildcard.example.com 127.0.0.1
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers:
+      - name: web
+        image: corten/demo:1
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  selector: {app: web}
+  ports: [{port: 80, targetPort: 8080}]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: edge}
+spec:
+  gatewayClassName: corten
+  listeners:
+  - name: http
+    port: 80
+    protocol: HTTP
+    hostname: "*.route-wildcard.example.com"
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec:
+  parentRefs: [{name: edge}]
+  hostnames: [route-wildcard.example.com]
+  rules:
+  - backendRefs: [{name: web, port: 80}]
