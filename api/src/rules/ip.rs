@@ -8,6 +8,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sha2::{Digest, Sha256};
 
 use crate::validation::addresses::{meant_ip, sloppy_range};
 
@@ -272,6 +273,17 @@ pub fn source_ranges(service: &Service, family: Family) -> Option<Vec<IpNet>> {
             .filter(|range| Family::of(*range) == family)
             .collect(),
     ))
+}
+
+/// A locally administered MAC address that other hosts can compute from the IP address. The pod network gives it to
+/// a host's bridge and VXLAN tunnel.
+pub fn mac_of(ip: IpAddr) -> [u8; 6] {
+    let mut mac = [0x02, 0xc0, 0, 0, 0, 0];
+    match ip {
+        IpAddr::V4(ip) => mac[2..].copy_from_slice(&ip.octets()),
+        IpAddr::V6(ip) => mac[1..].copy_from_slice(&Sha256::digest(ip.octets())[..5]),
+    }
+    mac
 }
 
 #[cfg(test)]

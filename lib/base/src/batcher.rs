@@ -44,6 +44,10 @@ impl<T> Clone for Batcher<T> {
 impl<T: Send + 'static> Batcher<T> {
     /// Starts a task that collects requests into batches of at most `most`, and runs `round` for each batch. `round`
     /// gets a permit that counts the batch as in flight, and may drop it early to let the next batch start.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a batch has the requests of all tenants"
+    )]
     pub fn start<R>(
         name: &'static str,
         most: usize,

@@ -18,10 +18,12 @@ pub enum Durability {
 }
 
 /// Replaces the file at `path` with one that holds `bytes` and has the permissions `mode`. The directory must exist. No
-/// temporary file is left after an error.
+/// temporary file is left after an error. The users that the ACL of the caller's old file names keep their access.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32, durability: Durability) -> io::Result<()> {
     let (temporary, mut file) = create_beside(path, mode)?;
     let mut write = || -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        crate::acl::inherit(&file, path)?;
         file.write_all(bytes)?;
         if durability == Durability::Synced {
             file.sync_all()?;

@@ -21,6 +21,7 @@
 //! jwt, pki         keys for tokens; the certificate authority
 //! config, command  configuration files; programs of the host
 //! file             replaces a file atomically
+//! acl              lets one more user read a file
 //! backoff, tokens  delays: exponential, and by token bucket
 //! limit            connections and requests, in total and for each client
 //! delta            compresses an object against a similar one, for caches
@@ -32,6 +33,8 @@
 
 #![warn(missing_docs)]
 
+#[cfg(target_os = "linux")]
+pub mod acl;
 pub mod admin;
 pub mod backoff;
 pub mod batcher;

@@ -37,6 +37,10 @@ struct Client<K: Ord> {
 
 impl<K: Ord + Clone> ClientLimit<K> {
     /// Creates a limit of `total` permits at once, of which one client can hold at most `per_client`.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "these limits apply before a client's tenant is known"
+    )]
     pub fn new(total: usize, per_client: usize) -> Self {
         Self(Arc::new(Shared {
             total: Arc::new(Semaphore::new(total)),
@@ -70,6 +74,10 @@ impl<K: Ord + Clone> ClientLimit<K> {
         }
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "these limits apply before a client's tenant is known"
+    )]
     fn enter(&self, key: K) -> (Client<K>, Arc<Semaphore>) {
         let shared = Arc::clone(&self.0);
         let mut clients = self.0.clients.lock();

@@ -12,8 +12,13 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
+
+/// The environment variable that [`has_reserved_ports`] looks for.
+pub const RESERVED_PORTS_VARIABLE: &str = "CORTEN_RESERVED_PORTS";
+/// How many connections the kernel queues until they are accepted. It is Linux's default for `net.core.somaxconn`.
+const BACKLOG: u32 = 4096;
 
 thread_local! {
     static SIMULATED: RefCell<Option<Arc<dyn Network>>> = const { RefCell::new(None) };
@@ -106,9 +111,31 @@ impl Listener {
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         match SIMULATED.with_borrow(|network| Some(network.as_ref()?.listen(address.port()))) {
             Some(incoming) => Ok(Self::Simulated(incoming, address)),
-            None => TcpListener::bind(address).await.map(Self::Tcp),
+            None => listen(address).map(Self::Tcp),
         }
     }
+}
+
+/// Whether this process is a role of an installed host, whose ports the host daemon may have reserved for it. It must then
+/// bind them with `SO_REUSEPORT`. Other processes do not, so that a second one fails instead of sharing a port.
+pub fn has_reserved_ports() -> bool {
+    std::env::var_os(RESERVED_PORTS_VARIABLE).is_some()
+}
+
+/// Listens on the kernel's TCP port at `address`. Call it inside a Tokio runtime.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    // On Windows, `SO_REUSEADDR` would let another process take the port.
+    #[cfg(unix)]
+    {
+        socket.set_reuseaddr(true)?;
+        socket.set_reuseport(has_reserved_ports())?;
+    }
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 impl Accept for Listener {

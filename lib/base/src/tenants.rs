@@ -2,6 +2,7 @@
 //!
 //! Whatever a role spends is charged to a tenant in the [`Ledger`]. Where tenants wait for the same thing, a
 //! [`FairQueue`] serves the one that has used least. When memory is short, the [`Budget`] says who must stop growing.
+//! What a tenant may keep for long, such as a stream, is divided by [`Shares`].
 //! `docs/decisions/0082-tenants.md` has the design.
 //!
 //! Invariant: nothing here has a setting, or limits the rate of a tenant that is alone.
@@ -13,6 +14,7 @@ mod ledger;
 mod metrics;
 mod queue;
 mod semaphore;
+mod shares;
 mod usage;
 
 use std::fmt;
@@ -26,6 +28,7 @@ pub use cpu::cpu_time_of;
 pub use ledger::{Account, Ledger, Open, Running, Spent};
 pub use queue::{FairQueue, Ticket};
 pub use semaphore::{FairPermit, FairSemaphore};
+pub use shares::{Share, Shares};
 pub use usage::{Report, RoleUsage, Usage, heaviest};
 
 const CLUSTER: &str = "(cluster)";

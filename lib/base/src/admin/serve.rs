@@ -48,7 +48,7 @@ impl AdminServer {
         shutdown: Shutdown,
     ) -> BoxFuture<'_, std::io::Result<SocketAddr>> {
         Box::pin(async move {
-            let listener = TcpListener::bind(addr).await?;
+            let listener = crate::net::listen(addr)?;
             let local = listener.local_addr()?;
             let admin = self.clone();
             let limit = ClientLimit::new(REMOTE_CONNECTIONS_MAX, REMOTE_CONNECTIONS_PER_CLIENT_MAX);

@@ -53,6 +53,10 @@ impl<S: Io + 'static> TlsListener<S> {
 
     /// Like [`Self::start`], but lets other tasks run between any two steps of TLS handshakes. Use it on a thread whose
     /// other tasks must run on time.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "no tenant is known during a handshake"
+    )]
     pub fn start_yielding(
         listener: impl Accept<Stream = S>,
         config: Arc<rustls::ServerConfig>,
@@ -171,6 +175,7 @@ async fn throttled<F: Future + Unpin>(
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test has no tenants")]
 mod tests {
     use std::cell::{Cell, RefCell};
     use std::net::IpAddr;

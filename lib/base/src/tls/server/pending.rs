@@ -56,6 +56,10 @@ impl Pending {
 
     /// Registers a new connection from `address`. If that address is over its limit, its oldest connection is evicted.
     /// If the total is over its limit, the oldest connection of the address with the most connections is evicted.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the permit belongs to one address"
+    )]
     pub(super) fn insert(&mut self, address: IpAddr) -> Entry {
         let id = self.next_id;
         let (sender, evicted) = oneshot::channel();
