@@ -149,24 +149,15 @@ fn has_the_secret_and_accepts_writes(cluster: &Cluster, host: &str) -> Result<()
 }
 
 fn damage_wal(cluster: &Cluster, host: &str) -> Result<()> {
-    // Write the WAL record that the test will damage, and then a few more records. The store can tell a damaged record
-    // from a torn last write only if valid records follow it.
-    repeat(
-        cluster,
-        host,
-        "for key in damaged-record a b c; do etcdctl put $key value; done",
-    )?;
+    // The test damages the checksum in the head of the last WAL segment, because the entries are scrambled.
     shell(cluster, host, "corten host stop store")?;
-    let found = shell(
+    let last = shell(
         cluster,
         host,
-        "grep -Hboa damaged-record /var/lib/corten/store/wal/*.wal",
+        "ls /var/lib/corten/store/wal/*.wal | tail -n 1",
     )?;
-    let mut fields = found.split(':');
-    let file = fs::File::options()
-        .write(true)
-        .open(fields.next().context("a file")?)?;
-    file.write_all_at(b"X", fields.next().context("an offset")?.parse()?)?;
+    let file = fs::File::options().write(true).open(last.trim())?;
+    file.write_all_at(b"XXXX", 4)?;
     shell(cluster, host, "corten host start store").map(drop)
 }
 

@@ -165,10 +165,12 @@ pub struct Config {
     /// applies.
     #[arg(long, value_enum, default_value_t)]
     pub raise_level: crate::RaiseLevel,
-    /// Size in bytes of RocksDB's block cache, which holds recently read parts of the database files.
+    /// Largest size in bytes of RocksDB's block cache, which holds recently read parts of the database files. A member
+    /// with less than 128 MiB of such files and fewer than 8,000 requests a second uses only a part of it.
     #[arg(long, default_value_t = 32 << 20)]
     pub block_cache_bytes: usize,
-    /// Size in bytes of the cache that holds the newest versions of recently written keys.
+    /// Largest size in bytes of the cache that holds the newest versions of recently written keys. A member uses the
+    /// same part of it as of `block-cache-bytes`.
     #[arg(long, default_value_t = 32 << 20)]
     pub head_cache_bytes: usize,
     /// Size in bytes of RocksDB's memtables, which hold written data until it is flushed to the database files.

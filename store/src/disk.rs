@@ -51,6 +51,8 @@ pub(crate) trait DiskFile: Send + Sync {
     fn reserve(&self, bytes: u64) -> io::Result<()>;
     /// Zeroes the bytes in `from..to` without releasing their disk space.
     fn wipe(&self, from: u64, to: u64) -> io::Result<()>;
+    /// Cuts off the preallocated space from the offset `end` on, if the file is that long.
+    fn shorten(&self, end: u64) -> io::Result<()>;
 }
 
 /// The implementation of `Disk` on the host's real file system.
@@ -157,6 +159,10 @@ impl DiskFile for HostFile {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn shorten(&self, end: u64) -> io::Result<()> {
+        self.0.set_len(end.min(self.size()?))
     }
 
     fn wipe(&self, from: u64, to: u64) -> io::Result<()> {

@@ -235,6 +235,16 @@ impl Tables for Rocks {
         self.live().map(|live| live.backlog()).unwrap_or_default()
     }
 
+    fn file_bytes(&self) -> u64 {
+        self.live().map_or(0, |live| live.file_bytes())
+    }
+
+    fn resize_cache(&self, bytes: usize) {
+        if let Ok(live) = self.live() {
+            live.resize_cache(bytes);
+        }
+    }
+
     fn damage(&self) -> Option<String> {
         self.live().ok()?.damage()
     }

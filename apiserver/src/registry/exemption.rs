@@ -1,7 +1,7 @@
 //! Decides which updates a full store should still accept.
 //!
 //! Invariant: no create is exempt, and a tenant gets only a few exempt updates for each object that it has. The room that
-//! the store keeps for exempt updates is small, and no pod can be deleted gracefully once it is used up.
+//! the store keeps for exempt updates is small, and a namespace can delete no pod gracefully once it has used its share.
 
 use corten_api::json::Get;
 use corten_api::meta;

@@ -16,7 +16,7 @@ use corten_proto::etcd::etcdserverpb::{self as pb, compare, request_op, response
 
 use super::endpoints::{is_not_proposed, is_transient};
 use super::history::Record;
-use super::{Error, Exemption, Revision, Store, Stored, number_of, prefix_end, revision_of};
+use super::{Error, Exemption, ROOT, Revision, Store, Stored, number_of, prefix_end, revision_of};
 
 /// The timeout for reading a key to learn whether a create without a response took effect. It is long enough to get
 /// past one store member that hangs.
@@ -309,7 +309,7 @@ async fn encode(
         success = success.chunks(NESTED_LIST_MAX).map(nested).collect();
     }
     let mark = exemption.zip(txn.guards.first());
-    let mark = mark.map(|(exemption, guard)| exemption.mark(guard.key()));
+    let mark = mark.map(|(exemption, guard)| exemption.mark(&owner_of(guard.key())));
     Ok(pb::TxnRequest {
         compare: txn.guards.iter().map(compare_of).chain(mark).collect(),
         success,
@@ -319,6 +319,20 @@ async fn encode(
             .map(|guard| read_of(guard.key()))
             .collect(),
     })
+}
+
+/// The key that names the owner of the object at `key`. A full store gives each owner a share of its room for deletions.
+///
+/// The owner is the object's namespace, which is the last directory of its key. For a cluster-scoped object that
+/// directory is the resource, whose objects thus have one share together. The API server's own keys own themselves.
+fn owner_of(key: &str) -> String {
+    let path = key
+        .strip_prefix(ROOT)
+        .filter(|path| !path.starts_with("corten/"));
+    match path.and_then(|path| path.rsplit('/').nth(1)) {
+        Some(directory) => format!("{ROOT}namespaces/{directory}"),
+        None => key.to_owned(),
+    }
 }
 
 fn nested(ops: &[pb::RequestOp]) -> pb::RequestOp {

@@ -3,8 +3,10 @@
 //!
 //! Transactions are in `txn`. Invariant: a rejected command changes nothing but the applied position.
 
+mod alarms;
 mod auth;
 mod leases;
+mod undo;
 
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
@@ -13,9 +15,8 @@ use corten_proto::{
     corten::store::v1::{Noop, RaftReply, RaftRequest, Refusal, raft_reply, raft_request::Command},
     etcd::{
         etcdserverpb::{
-            AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest,
-            CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-            ResponseHeader, alarm_request::AlarmAction,
+            CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+            PutRequest, PutResponse, ResponseHeader,
         },
         mvccpb::{Event, KeyValue, event::EventType},
     },
@@ -31,6 +32,7 @@ use crate::{
     history::RevisionEvents,
     ids::{LeaseId, Position, Revision},
     lease_rows, level,
+    meter::Meter,
     operations::Counters,
     overlay::Overlay,
     read::{self, Live},
@@ -47,7 +49,13 @@ pub struct Round<'a> {
     writer: &'a mut Writer,
     work: Pending,
     membership: Option<Bytes>,
+    /// The work of the commands so far, in bytes.
+    work_bytes: u64,
 }
+
+/// The work in bytes from which a round should be committed. A round keeps the old values of all keys that it changes,
+/// so even small log entries can make it large.
+const ROUND_WORK_BYTES: u64 = 16 << 20;
 
 /// The store's state with the changes of the entries applied so far in one batch (a round). It replaces the writer's
 /// state when the round is committed.
@@ -68,6 +76,10 @@ pub(crate) struct Pending {
     known: Arc<Shared>,
     /// The watch events of the command that is being applied. They all get the next revision.
     events: Vec<Event>,
+    /// For each of `events`, the entry of `heads` that the change has replaced.
+    replaced_heads: Vec<Option<LatestVersion>>,
+    /// The work of the command that is being applied.
+    pub(crate) meter: Meter<'static>,
 }
 
 impl<'a> Round<'a> {
@@ -83,11 +95,14 @@ impl<'a> Round<'a> {
             looked_up: RefCell::default(),
             known: Arc::clone(&writer.shared),
             events: Vec::new(),
+            replaced_heads: Vec::new(),
+            meter: Meter::new(u64::MAX),
         };
         Self {
             writer,
             work,
             membership: None,
+            work_bytes: 0,
         }
     }
 
@@ -95,7 +110,21 @@ impl<'a> Round<'a> {
     /// failure is an error, and the caller must then drop this round.
     pub fn apply(&mut self, at: Position, request: &RaftRequest) -> backend::Result<RaftReply> {
         self.skip(at);
-        self.work.apply(at, request)
+        let is_limited = self.work.state.level >= level::WORK_LIMIT;
+        self.work.meter = Meter::new(if is_limited {
+            self.writer.work_max
+        } else {
+            u64::MAX
+        });
+        let reply = self.work.apply(at, request);
+        self.work_bytes += self.work.meter.work();
+        reply
+    }
+
+    /// Whether the round holds so much that it should be committed before the next entry. Where a round ends has no
+    /// effect on the state.
+    pub fn is_full(&self) -> bool {
+        self.work_bytes >= ROUND_WORK_BYTES
     }
 
     /// Advances the applied position past an entry without a command.
@@ -119,6 +148,7 @@ impl<'a> Round<'a> {
             writer,
             work,
             membership,
+            ..
         } = self;
         let mut changes = work.changes;
         changes.revision = work.state.revision;
@@ -134,7 +164,11 @@ impl<'a> Round<'a> {
 
 impl Pending {
     fn apply(&mut self, at: Position, request: &RaftRequest) -> backend::Result<RaftReply> {
-        let result = match self.command(at, request) {
+        let result = self.command(at, request);
+        if matches!(result, Err(Error::TooMuchWork)) {
+            self.undo();
+        }
+        let result = match result {
             Ok(result) => result,
             Err(Error::Backend(error)) => return Err(error),
             Err(refusal) => raft_reply::Result::Refusal(Refusal {
@@ -257,8 +291,15 @@ impl Pending {
         }
     }
 
-    /// The newest version of `key`, including changes by the current command. `None` if the key does not exist.
+    /// The newest version of `key`, including changes by the current command. `None` if the key does not exist. The
+    /// lookup is charged to the command, whichever cache serves it.
     pub(crate) fn latest(&self, key: &Bytes) -> backend::Result<Option<Live>> {
+        let live = self.look_up(key)?;
+        self.meter.visit(read::size(key, live.as_ref()));
+        Ok(live)
+    }
+
+    fn look_up(&self, key: &Bytes) -> backend::Result<Option<Live>> {
         if let Some(head) = self.heads.get(key) {
             return Ok(head.live.clone());
         }
@@ -330,10 +371,11 @@ impl Pending {
         let mut doomed = Vec::new();
         match &span {
             Span::Key(key) => doomed.extend(self.latest(key)?.map(|live| (key.clone(), live))),
-            Span::Range { .. } => read::walk(
+            Span::Range { .. } => read::walk_metered(
                 &self.view,
                 &span,
                 self.next_revision(),
+                &self.meter,
                 |cursor, modified| {
                     if let Some(live) = read::live(cursor, modified)? {
                         doomed.push((codec::user_key(&cursor.key_bytes())?, live));
@@ -409,7 +451,8 @@ impl Pending {
             modified: revision,
             live: Live::from_record(record, revision),
         };
-        self.heads.insert(kv.key.clone(), head);
+        let replaced = self.heads.insert(kv.key.clone(), head);
+        self.replaced_heads.push(replaced);
         self.view
             .batch
             .put(Keyspace::Rev, codec::rev_row(revision, sub), kv.key.clone());
@@ -422,6 +465,7 @@ impl Pending {
         if !self.events.is_empty() {
             self.state.revision = self.next_revision();
             let events = std::mem::take(&mut self.events);
+            self.replaced_heads.clear();
             self.changes
                 .events
                 .push(RevisionEvents::new(self.state.revision, events));
@@ -449,48 +493,6 @@ impl Pending {
         Ok(CompactionResponse {
             header: Some(self.header()),
         })
-    }
-
-    fn alarm(&mut self, request: &AlarmRequest) -> AlarmResponse {
-        let none = AlarmType::None as i32;
-        let named = |member: u64, alarm: i32| {
-            (request.member_id == 0 || member == request.member_id)
-                && (request.alarm == none || alarm == request.alarm)
-        };
-        let mut changed = Vec::new();
-        match request.action() {
-            AlarmAction::Get => {
-                changed.extend(self.alarms.0.iter().filter(|(m, a)| named(*m, *a)).copied())
-            }
-            AlarmAction::Activate if request.alarm != none => {
-                let alarm = (request.member_id, request.alarm);
-                self.alarms.0.insert(alarm);
-                self.view.batch.put(
-                    Keyspace::Meta,
-                    codec::alarm_row(alarm.0, alarm.1),
-                    Bytes::new(),
-                );
-                changed.push(alarm);
-            }
-            AlarmAction::Activate => {}
-            AlarmAction::Deactivate => {
-                changed.extend(self.alarms.0.iter().filter(|(m, a)| named(*m, *a)).copied());
-                for (member, alarm) in &changed {
-                    self.alarms.0.remove(&(*member, *alarm));
-                    self.view
-                        .batch
-                        .delete(Keyspace::Meta, codec::alarm_row(*member, *alarm));
-                }
-            }
-        }
-        let alarms = changed
-            .into_iter()
-            .map(|(member_id, alarm)| AlarmMember { member_id, alarm })
-            .collect();
-        AlarmResponse {
-            header: Some(self.header()),
-            alarms,
-        }
     }
 
     pub(crate) fn counters(&self) -> &Counters {

@@ -155,17 +155,21 @@ struct Changed {
 }
 
 impl Changed {
-    fn deletes_key(&self, key: &Bytes) -> bool {
-        self.deletes.iter().any(|span| span.contains(key))
+    /// Whether one of these deletions covers a key that `other` puts. It takes one lookup for each deletion, because
+    /// nested transactions can have tens of thousands of both.
+    fn deletes_put_of(&self, other: &Self) -> bool {
+        self.deletes.iter().any(|span| {
+            let (Span::Key(start) | Span::Range { start, .. }) = span;
+            let first_put = other.puts.range::<Bytes, _>(start..).next();
+            first_put.is_some_and(|key| span.contains(key))
+        })
     }
 
     /// Fails if both sets could change the same key. Two deletions are allowed: the second finds nothing.
     fn refuse_overlap(&self, other: &Self) -> Result<(), Error> {
-        let clash = other
-            .puts
-            .iter()
-            .any(|key| self.puts.contains(key) || self.deletes_key(key))
-            || self.puts.iter().any(|key| other.deletes_key(key));
+        let clash = other.puts.iter().any(|key| self.puts.contains(key))
+            || self.deletes_put_of(other)
+            || other.deletes_put_of(self);
         if clash {
             Err(Error::DuplicateKey)
         } else {

@@ -1,7 +1,7 @@
 //! The store's errors, with etcd's exact messages and gRPC codes, because clients match on them.
 //!
-//! Raft and network errors are defined in the server layer, not here. Invariant: every variant except `Backend` is
-//! deterministic for a given state and command.
+//! Raft and network errors are defined in the server layer, not here. Invariant: every variant except `Backend` and
+//! `NoMemory` is deterministic for a given state and command.
 
 use crate::backend::BackendError;
 
@@ -38,6 +38,16 @@ pub enum Error {
     /// The request is larger than a log entry may be.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
+    /// The request would visit more keys and values than one request may.
+    #[error(
+        "etcdserver: request is too large: it would read or delete too much at once; split it into smaller ranges of keys"
+    )]
+    TooMuchWork,
+    /// This member has no memory for the request or its result at the moment. The request had no effect.
+    #[error(
+        "etcdserver: too many requests: the member lacks the memory for this request; try again, or read in pages"
+    )]
+    NoMemory,
     /// The NOSPACE alarm is on.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
@@ -155,13 +165,14 @@ impl Error {
             | Self::DuplicateKey
             | Self::InvalidSortOption
             | Self::RequestTooLarge
+            | Self::TooMuchWork
             | Self::UserEmpty
             | Self::RoleEmpty
             | Self::AuthFailed
             | Self::PermissionNotGiven
             | Self::InvalidAuthMgmt
             | Self::AuthOldRevision => code::INVALID_ARGUMENT,
-            Self::NoSpace => code::RESOURCE_EXHAUSTED,
+            Self::NoSpace | Self::NoMemory => code::RESOURCE_EXHAUSTED,
             Self::LeaseNotFound => code::NOT_FOUND,
             Self::LeaseExists
             | Self::LevelTooLow { .. }

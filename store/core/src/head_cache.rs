@@ -85,6 +85,11 @@ impl HeadCache {
         self.cache.insert(Bytes::copy_from_slice(key), head);
     }
 
+    /// Lets the cache hold up to about `bytes` bytes from now on, and evicts what no longer fits.
+    pub(crate) fn resize(&self, bytes: usize) {
+        self.cache.set_capacity(bytes as u64);
+    }
+
     /// Empties the cache after the backend's content was replaced.
     pub(crate) fn clear(&self) {
         self.cache.clear();

@@ -155,6 +155,15 @@ impl Hub {
         self.watchers.len()
     }
 
+    /// Each watch stream that has watchers, with the bytes of memory that they hold.
+    pub fn bytes_by_stream(&self) -> BTreeMap<SubscriberId, usize> {
+        let mut streams = BTreeMap::new();
+        for (id, watcher) in &self.watchers {
+            *streams.entry(id.subscriber).or_default() += watcher.bytes();
+        }
+        streams
+    }
+
     /// Opens a watch stream without watchers, and returns its ID.
     pub fn subscribe(&mut self) -> SubscriberId {
         let id = SubscriberId(self.next_subscriber);

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a key's record names a lease exactly when the matching attachment row exists.
 
+use std::ops::ControlFlow;
+
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
 
@@ -76,16 +78,29 @@ pub(crate) fn all(view: &dyn Read) -> Result<Vec<(LeaseId, LeaseRecord)>> {
 
 /// The keys attached to a lease, in order.
 pub(crate) fn keys(view: &dyn Read, id: LeaseId) -> Result<Vec<Bytes>> {
+    let mut found = Vec::new();
+    walk_keys(view, id, |key| {
+        found.push(key);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(found)
+}
+
+/// Calls `visit` for the keys attached to a lease, in order, until it breaks.
+pub(crate) fn walk_keys(
+    view: &dyn Read,
+    id: LeaseId,
+    mut visit: impl FnMut(Bytes) -> Result<ControlFlow<()>>,
+) -> Result<()> {
     let from = codec::attachment_row(id, &[]);
     let to = codec::attachment_row(LeaseId(id.0.wrapping_add(1)), &[]);
     // The scan ends at the rows of the next lease ID. For ID -1, whose bytes sort last, the next ID wraps around to the
     // start, so the scan has no upper bound.
     let to = (to > from).then_some(to);
-    let mut found = Vec::new();
     let mut cursor = view.scan(Keyspace::Lease, &from, to.as_deref())?;
-    while cursor.key().is_some() {
-        found.push(codec::attachment_key(&cursor.key_bytes()));
+    while cursor.key().is_some() && visit(codec::attachment_key(&cursor.key_bytes()))?.is_continue()
+    {
         cursor.advance()?;
     }
-    Ok(found)
+    Ok(())
 }

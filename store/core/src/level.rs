@@ -9,7 +9,9 @@
 //! | 1 | users and roles: `RaftRequest.auth`, `user`, `auth_revision`, and the rows `A`, `u` and `r` |
 //! | 2 | transactions of more than `check::TXN_OPS_MAX` operations, which members of level 1 refuse when they apply them |
 //! | 3 | no new entry; keeps out release 0.1, which would drop fields of objects of API level 37 |
-//! | 4 | exemptions from NOSPACE; keeps out release 0.2, which would roll out pod templates in Go's form again |
+//! | 4 | exemptions from NOSPACE, a limit on an entry's work, and scrambled entries in the write-ahead log |
+//!
+//! Level 4 also keeps out release 0.2, which would roll out pod templates in Go's form again.
 
 use corten_proto::corten::store::v1::raft_request::Command;
 
@@ -24,6 +26,11 @@ pub const LARGE_TXNS: u32 = 2;
 /// The cluster level from which a transaction with a `corten_proto::exemption::Exemption` is applied during the NOSPACE
 /// alarm. Below this level, the exemption is ignored.
 pub const EXEMPTIONS: u32 = 4;
+/// The cluster level from which a log entry is refused if applying it would read or delete too much.
+pub const WORK_LIMIT: u32 = 4;
+/// The cluster level from which no member can be rolled back to a release that cannot read scrambled entries in its
+/// write-ahead log.
+pub const SCRAMBLED_LOG: u32 = 4;
 
 /// The cluster level that a Raft log entry with this command needs.
 pub fn of(command: &Command) -> u32 {

@@ -21,6 +21,7 @@
 //! auth, check, lessor       users and roles; checks of requests; lease expiry
 //! compaction, visibility    deleting old versions; which versions are readable
 //! state, lease_rows, span   the state row; leases; key ranges
+//! meter                     limits on the work and the result of a request
 //! codec, error              the row format; etcd's errors
 //! memory, overlay           a backend in memory; the uncommitted batch
 //! backend, ids, operations  the storage interface; newtypes; counters
@@ -47,6 +48,7 @@ mod lease_rows;
 pub mod lessor;
 pub mod level;
 pub mod memory;
+mod meter;
 mod operations;
 mod overlay;
 mod page_counts;
@@ -72,6 +74,7 @@ pub use ids::{LeaseId, Position, Revision};
 pub use import::{Importer, KeyChange};
 pub use inspect::{Facts, Inspector};
 pub use lease_rows::{LeaseChange, LeaseRecord};
+pub use meter::Room;
 pub use operations::Operations;
 pub use refound::{FOUNDING, Refounding, refound};
 pub use span::Span;

@@ -18,6 +18,7 @@ use crate::{
     codec,
     error::Error,
     ids::Revision,
+    meter::Meter,
     page_counts::PageCounts,
     read::{self, Live},
     span::Span,
@@ -25,17 +26,25 @@ use crate::{
 
 /// Executes an etcd Range request. `current` is the view's latest revision, and `compacted` its oldest readable
 /// revision. With `counts`, a page of a list reuses the key count from the previous page.
+///
+/// If `meter` has no room for the whole result, a page of a list ends early, and any other request fails.
 pub(crate) fn range(
     view: &dyn Read,
     current: Revision,
     compacted: Revision,
     request: &RangeRequest,
     counts: Option<&PageCounts>,
+    meter: &Meter<'_>,
 ) -> Result<RangeResponse, Error> {
     let at = read_revision(request.revision, current, compacted)?;
     let mut response = match Span::new(&request.key, &request.range_end) {
-        Span::Key(key) => return Ok(of_one(current, read::get(view, &key, at)?, request)),
-        span => many(view, &span, at, request, counts)?,
+        Span::Key(key) => {
+            let live = read::get(view, &key, at)?;
+            meter.visit(read::size(&key, live.as_ref()));
+            meter.check()?;
+            return of_one(current, live, request, meter);
+        }
+        span => many(view, &span, at, request, counts, meter)?,
     };
     response.header = Some(header(current));
     Ok(response)
@@ -53,20 +62,24 @@ pub(crate) fn of_one(
     current: Revision,
     live: Option<Live>,
     request: &RangeRequest,
-) -> RangeResponse {
+    meter: &Meter<'_>,
+) -> Result<RangeResponse, Error> {
     let mut response = RangeResponse {
         header: Some(header(current)),
         ..Default::default()
     };
     let Some(live) = live else {
-        return response;
+        return Ok(response);
     };
     response.count = 1;
     if !request.count_only && Filter::of(request).passes(&live) {
-        let key = request.key.clone();
-        response.kvs.push(key_value(key, live, request.keys_only));
+        let kv = key_value(request.key.clone(), live, request.keys_only);
+        if !meter.may_keep(kv.key.len() + kv.value.len()) {
+            return Err(Error::NoMemory);
+        }
+        response.kvs.push(kv);
     }
-    response
+    Ok(response)
 }
 
 /// Resolves the revision to read; fails if it is compacted or in the future.
@@ -95,6 +108,7 @@ fn many(
     at: Revision,
     request: &RangeRequest,
     counts: Option<&PageCounts>,
+    meter: &Meter<'_>,
 ) -> Result<RangeResponse, Error> {
     let mut response = RangeResponse::default();
     let known = counts.and_then(|counts| counts.get(at, span));
@@ -114,10 +128,12 @@ fn many(
         .ok()
         .filter(|limit| *limit > 0);
     // In key order, collecting can stop at the limit. Any other sort order needs all candidates.
-    let collect_max = limit.filter(|_| order.is_natural()).unwrap_or(usize::MAX);
+    let page_limit = limit.filter(|_| order.is_natural());
+    let mut collect_max = page_limit.unwrap_or(usize::MAX);
+    let mut lacks_room = false;
     // Even with `keys_only`, values are kept for now if the result is sorted by value.
     let drop_value = request.keys_only && !matches!(order, Order::By(SortTarget::Value, _));
-    read::walk(view, span, at, |cursor, modified| {
+    read::walk_metered(view, span, at, meter, |cursor, modified| {
         response.count += 1;
         if request.count_only {
             return Ok(ControlFlow::Continue(()));
@@ -126,17 +142,27 @@ fn many(
             response.more = true;
             return Ok(on);
         }
-        if let Some(live) = read::live(cursor, modified)?.filter(|live| filter.passes(live)) {
-            if response.kvs.len() >= collect_max {
-                response.more = true;
-                return Ok(on);
-            } else {
-                let key = codec::user_key(&cursor.key_bytes())?;
-                response.kvs.push(key_value(key, live, drop_value));
+        let Some(live) = read::live(cursor, modified)?.filter(|live| filter.passes(live)) else {
+            return Ok(ControlFlow::Continue(()));
+        };
+        if response.kvs.len() < collect_max {
+            let kv = key_value(codec::user_key(&cursor.key_bytes())?, live, drop_value);
+            if meter.may_keep(kv.key.len() + kv.value.len()) {
+                response.kvs.push(kv);
+                return Ok(ControlFlow::Continue(()));
             }
+            lacks_room = page_limit.is_none() || response.kvs.is_empty();
+            if lacks_room {
+                return Ok(ControlFlow::Break(()));
+            }
+            collect_max = response.kvs.len();
         }
-        Ok(ControlFlow::Continue(()))
+        response.more = true;
+        Ok(on)
     })?;
+    if lacks_room {
+        return Err(Error::NoMemory);
+    }
     response.count = known.unwrap_or(response.count);
     if let (Some(counts), Some(last), true) = (counts, response.kvs.last(), response.more)
         && filter.is_open()
@@ -145,17 +171,21 @@ fn many(
         counts.record(at, span, &last.key, response.count - given);
     }
     order.sort(&mut response.kvs);
+    cut_sorted(&mut response, limit, request.keys_only && !drop_value);
+    Ok(response)
+}
+
+/// Removes what a response has kept only for sorting: the keys beyond `limit`, and with `drop_values` the values.
+fn cut_sorted(response: &mut RangeResponse, limit: Option<usize>, drop_values: bool) {
     if let Some(limit) = limit.filter(|limit| response.kvs.len() > *limit) {
         response.kvs.truncate(limit);
         response.more = true;
     }
-    if request.keys_only && !drop_value {
-        response
-            .kvs
-            .iter_mut()
-            .for_each(|kv| kv.value = Bytes::new());
+    if drop_values {
+        for kv in &mut response.kvs {
+            kv.value = Bytes::new();
+        }
     }
-    Ok(response)
 }
 
 fn key_value(key: Bytes, live: Live, drop_value: bool) -> KeyValue {

@@ -10,7 +10,9 @@ use corten_proto::etcd::mvccpb::KeyValue;
 use crate::{
     backend::{Cursor, Keyspace, Read, Result},
     codec::{self, Record},
+    error::Error,
     ids::{LeaseId, Revision},
+    meter::Meter,
     span::Span,
 };
 
@@ -99,6 +101,31 @@ pub(crate) fn walk(
         skip_versions(cursor.as_mut(), &prefix)?;
     }
     Ok(())
+}
+
+/// Calls `walk`, and charges the scan and each live key to `meter`. Fails as soon as the meter's limit is exceeded.
+pub(crate) fn walk_metered(
+    view: &dyn Read,
+    span: &Span,
+    at: Revision,
+    meter: &Meter<'_>,
+    mut visit: impl FnMut(&dyn Cursor, Revision) -> Result<ControlFlow<()>>,
+) -> std::result::Result<(), Error> {
+    meter.scan();
+    meter.check()?;
+    walk(view, span, at, |cursor, modified| {
+        meter.visit(cursor.key().map_or(0, <[u8]>::len) + cursor.value().len());
+        if meter.is_exceeded() {
+            return Ok(ControlFlow::Break(()));
+        }
+        visit(cursor, modified)
+    })?;
+    meter.check()
+}
+
+/// The bytes of `key` and of its value, if it has one.
+pub(crate) fn size(key: &[u8], live: Option<&Live>) -> usize {
+    key.len() + live.map_or(0, |live| live.value.len())
 }
 
 /// Decodes the version of a key under a cursor that `walk` passed to its callback. `None` for a tombstone.

@@ -22,10 +22,11 @@ use crate::{
     compaction::Compaction,
     error::Error,
     hash::{self, KvHash},
-    head_cache::HeadCache,
+    head_cache::{HeadCache, LatestVersion},
     history,
     ids::{LeaseId, Revision},
     lease_rows::{self, LeaseRecord},
+    meter::{Meter, Room, WORK_BYTES_MAX},
     operations::{Counters, Operations},
     page_counts::PageCounts,
     range,
@@ -208,33 +209,51 @@ impl Store {
         &self.shared.backend
     }
 
-    /// Executes a Range at one revision.
+    /// Changes the size of the cache that holds the newest versions of recently written keys.
+    pub fn set_head_cache_bytes(&self, bytes: usize) {
+        self.shared.heads.resize(bytes);
+    }
+
+    /// Executes a Range at one revision, however large its result is.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let response = match self.range_of_head(request) {
-            Some(response) => response,
+        self.range_within(request, &|_| true)
+    }
+
+    /// Executes a Range at one revision. If `room` refuses memory for the result, a page of a list ends early, and any
+    /// other request fails with [`Error::NoMemory`].
+    pub fn range_within(
+        &self,
+        request: &RangeRequest,
+        room: Room<'_>,
+    ) -> Result<RangeResponse, Error> {
+        // A Range passes over the keys only once, so its work needs no limit.
+        let meter = Meter::with_room(u64::MAX, room);
+        let response = match self.cached_head(request) {
+            Some((revision, head)) => range::of_one(revision, head.live, request, &meter)?,
             None => self.consistently(|view, revision, compacted| {
                 let counts = Some(&self.shared.counts);
-                range::range(view, revision, compacted, request, counts)
+                range::range(view, revision, compacted, request, counts, &meter)
             })?,
         };
         self.shared.counters.range();
         Ok(response)
     }
 
-    /// Serves a single-key read at the latest revision from the cache of each key's newest version, if possible.
-    fn range_of_head(&self, request: &RangeRequest) -> Option<RangeResponse> {
+    /// The latest revision and the key's version at it, if `request` reads a single key at that revision and the cache
+    /// of each key's newest version has the key.
+    fn cached_head(&self, request: &RangeRequest) -> Option<(Revision, LatestVersion)> {
         if !request.range_end.is_empty() || request.revision > 0 {
             return None;
         }
         let revision = self.revision();
-        let head = self.shared.heads.get(&request.key, revision)?;
-        Some(range::of_one(revision, head.live, request))
+        Some((revision, self.shared.heads.get(&request.key, revision)?))
     }
 
-    /// Executes a read-only transaction.
-    pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+    /// Executes a read-only transaction, whose result gets its memory from `room`.
+    pub fn read_txn(&self, request: &TxnRequest, room: Room<'_>) -> Result<TxnResponse, Error> {
+        let meter = Meter::with_room(WORK_BYTES_MAX, room);
         let response = self.consistently(|view, revision, compacted| {
-            txn::read(view, revision, compacted, request)
+            txn::read(view, revision, compacted, request, &meter)
         })?;
         self.shared.counters.txn(&response);
         Ok(response)

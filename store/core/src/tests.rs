@@ -7,6 +7,7 @@ mod decoders;
 mod harness;
 mod hub;
 mod leases;
+mod limits;
 mod model;
 mod pages;
 mod record;

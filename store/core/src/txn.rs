@@ -1,7 +1,8 @@
 //! Executes etcd transactions: compare, choose the branch, check, then execute. Stateless validation is in `check`.
 //!
 //! Invariant: all comparisons, including nested ones, see the state before the transaction, and nothing is written
-//! until every operation is known to succeed.
+//! until every operation is known to succeed. Only the limit on work can end a transaction later, and `apply` then undoes
+//! its writes.
 
 use std::ops::ControlFlow;
 
@@ -20,7 +21,9 @@ use crate::{
     check,
     error::Error,
     ids::{LeaseId, Revision},
-    level, range,
+    level,
+    meter::Meter,
+    range,
     read::{self, Live},
     span::Span,
 };
@@ -38,9 +41,15 @@ pub(crate) fn read(
     current: Revision,
     compacted: Revision,
     request: &TxnRequest,
+    meter: &Meter<'_>,
 ) -> Result<TxnResponse, Error> {
-    let path = choose(view, &|key| read::get(view, key, current), current, request)?;
-    let ranges = |range: &RangeRequest| range::range(view, current, compacted, range, None);
+    let latest = |key: &Bytes| {
+        let live = read::get(view, key, current)?;
+        meter.visit(read::size(key, live.as_ref()));
+        Ok(live)
+    };
+    let path = choose(view, &latest, current, request, meter)?;
+    let ranges = |range: &RangeRequest| range::range(view, current, compacted, range, None, meter);
     check_ranges(request, &path, current, compacted)?;
     run_read(&ranges, request, &path, current)
 }
@@ -57,6 +66,7 @@ pub(crate) fn write(work: &mut Pending, request: &TxnRequest) -> Result<TxnRespo
         &|key| work.latest(key),
         work.state.revision,
         request,
+        &work.meter,
     )?;
     check_ranges(request, &path, work.state.revision, work.state.compacted)?;
     check_puts(work, request, &path)?;
@@ -75,7 +85,7 @@ fn branch<'a>(request: &'a TxnRequest, path: &Path) -> &'a [RequestOp] {
 }
 
 /// A function that looks up the version of a key against which a transaction's comparisons are evaluated. It returns
-/// `None` if the key does not exist.
+/// `None` if the key does not exist, and charges the lookup to the transaction's meter.
 type Latest<'a> = &'a dyn Fn(&Bytes) -> backend::Result<Option<Live>>;
 
 fn choose(
@@ -83,20 +93,22 @@ fn choose(
     latest: Latest<'_>,
     current: Revision,
     request: &TxnRequest,
+    meter: &Meter<'_>,
 ) -> Result<Path, Error> {
     let mut path = Path {
         succeeded: true,
         nested: Vec::new(),
     };
     for compare in &request.compare {
-        if !holds(view, latest, current, compare)? {
+        if !holds(view, latest, current, compare, meter)? {
             path.succeeded = false;
             break;
         }
     }
     for op in branch(request, &path) {
         if let Some(Request::RequestTxn(nested)) = &op.request {
-            path.nested.push(choose(view, latest, current, nested)?);
+            path.nested
+                .push(choose(view, latest, current, nested, meter)?);
         }
     }
     Ok(path)
@@ -109,6 +121,7 @@ fn holds(
     latest: Latest<'_>,
     current: Revision,
     compare: &Compare,
+    meter: &Meter<'_>,
 ) -> Result<bool, Error> {
     let span = Span::new(&compare.key, &compare.range_end);
     let mut any = false;
@@ -120,18 +133,21 @@ fn holds(
                 all = matches(compare, &live);
             }
         }
-        Span::Range { .. } => read::walk(view, &span, current, |cursor, modified| {
-            if let Some(live) = read::live(cursor, modified)? {
-                any = true;
-                all = matches(compare, &live);
-            }
-            Ok(if all {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            })
-        })?,
+        Span::Range { .. } => {
+            read::walk_metered(view, &span, current, meter, |cursor, modified| {
+                if let Some(live) = read::live(cursor, modified)? {
+                    any = true;
+                    all = matches(compare, &live);
+                }
+                Ok(if all {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
+            })?
+        }
     }
+    meter.check()?;
     if any {
         return Ok(all);
     }
@@ -232,7 +248,7 @@ fn check_puts(work: &Pending, request: &TxnRequest, path: &Path) -> Result<(), E
         if let Request::RequestPut(put) = op {
             work.check_put(put)?;
         }
-        Ok(())
+        work.meter.check()
     })
 }
 
@@ -315,6 +331,7 @@ fn run_write(work: &mut Pending, request: &TxnRequest, path: &Path) -> Result<Tx
                 work.state.compacted,
                 nested,
                 None,
+                &work.meter,
             )?),
             Request::RequestPut(put) => {
                 let mut response = work.put(put)?;
@@ -333,6 +350,7 @@ fn run_write(work: &mut Pending, request: &TxnRequest, path: &Path) -> Result<Tx
                 Response::ResponseTxn(run_write(work, nested, nested_path)?)
             }
         };
+        work.meter.check()?;
         responses.push(ResponseOp {
             response: Some(response),
         });

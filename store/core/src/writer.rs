@@ -21,6 +21,7 @@ use crate::{
     ids::{Position, Revision},
     lease_rows::LeaseChange,
     level,
+    meter::WORK_BYTES_MAX,
     state::State,
     store::{self, Shared},
 };
@@ -32,6 +33,8 @@ pub struct Writer {
     pub(crate) alarms: Alarms,
     pub(crate) auth: Arc<Auth>,
     pub(crate) level_max: u32,
+    /// The limit on the work of one command, in bytes. Only tests change it.
+    pub(crate) work_max: u64,
     membership: Option<Bytes>,
 }
 
@@ -89,6 +92,7 @@ impl Writer {
             alarms,
             auth,
             level_max: level::KNOWN,
+            work_max: WORK_BYTES_MAX,
             membership,
         })
     }

@@ -7,6 +7,8 @@
 //! `Memory` serves one store to several channels and on sockets.
 
 mod replica;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::sync::Arc;

@@ -4,6 +4,7 @@
 //! watches.
 
 pub mod engine;
+pub mod headroom;
 pub mod health;
 pub mod usage;
 pub mod watches;

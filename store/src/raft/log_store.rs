@@ -8,7 +8,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
@@ -36,6 +36,11 @@ impl LogStore {
         &self.wal
     }
 
+    /// Reads the first entries of `range`, up to about `max_bytes` but at least one.
+    pub(super) async fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        read(&self.wal, range, max_bytes).await
+    }
+
     /// Whether the entry at `index` has been purged.
     pub(super) fn is_purged(&self, index: u64) -> bool {
         let (purged, _) = self.wal.bounds();
@@ -51,6 +56,16 @@ async fn read(wal: &Arc<Wal>, range: Range<u64>, max_bytes: usize) -> io::Result
     }
     let wal = Arc::clone(wal);
     let read = offload(move || wal.read(range, max_bytes)).await;
+    read.map_err(io::Error::other)?
+}
+
+/// Reads the log entries in `range` with placeholders for their commands, on a blocking thread if that needs the disk.
+async fn outline(wal: &Arc<Wal>, range: Range<u64>) -> io::Result<Vec<Entry>> {
+    if let Some(entries) = wal.outline_cached(range.clone()) {
+        return Ok(entries);
+    }
+    let wal = Arc::clone(wal);
+    let read = offload(move || wal.outline(range)).await;
     read.map_err(io::Error::other)?
 }
 
@@ -78,8 +93,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         read(&self.wal, start..end, usize::MAX).await
     }
 
-    /// Streams the log entries in `range`. They are read in chunks, so that no single read takes long. While the member
-    /// runs, openraft collects the whole range before it applies the first entry, so the chunks do not limit memory.
+    /// Streams the log entries in `range` **without their commands**.
+    ///
+    /// openraft calls this only to pass committed entries to the state machine, and collects the whole range first,
+    /// however far the member is behind. So `StateMachine::apply` reads the commands itself, a few MiB at a time. Check
+    /// that there is still no other caller when openraft is updated.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -87,23 +105,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let wal = Arc::clone(&self.wal);
         let (start, end) = bounds(&range);
-        let chunks = stream::unfold(Some(start), move |at| {
-            let wal = Arc::clone(&wal);
-            async move {
-                let at = at.filter(|at| *at < end)?;
-                match read(&wal, at..end, READ_BYTES_MAX).await {
-                    Ok(entries) if entries.is_empty() => None,
-                    Ok(entries) => {
-                        let next = at + entries.len() as u64;
-                        Some((entries.into_iter().map(Ok).collect::<Vec<_>>(), Some(next)))
-                    }
-                    Err(error) => Some((vec![Err(error)], None)),
-                }
-            }
-        });
-        Box::pin(chunks.flat_map(stream::iter))
+        let (entries, error) = match outline(&self.wal, start..end).await {
+            Ok(entries) => (entries, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        stream::iter(entries.into_iter().map(Ok).chain(error.map(Err)))
     }
 
     /// Reads the log entries from `start` for one replication message. The result is empty if `start` has been purged.

@@ -112,22 +112,27 @@ impl Machine {
         self.halted.is_some()
     }
 
-    /// Applies entries that follow the applied position, as one batch.
-    pub(crate) fn apply(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let Some(last) = entries.last().map(|(entry, _)| entry.log_id) else {
-            return Ok(());
-        };
+    /// Applies entries that follow the applied position, in as few batches as their work allows.
+    pub(crate) fn apply(&mut self, mut entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        while !entries.is_empty() {
+            self.apply_batch(&mut entries)?;
+        }
+        Ok(())
+    }
+
+    /// Takes one batch from the front of `entries`, and applies it.
+    fn apply_batch(&mut self, entries: &mut Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         if self.halted.is_some() {
-            self.skip_entries(entries, last);
+            self.skip_entries(entries);
             return Ok(());
         }
         let began = SystemClock.now();
-        let done = match self.write(&entries) {
+        let done = match self.write(entries) {
             Ok(done) => done,
             Err(why) if mark::of_io(&why).is_some() => {
                 tracing::error!(%why, "the tables are damaged; no longer applying entries");
                 self.applied.halt();
-                self.skip_entries(entries, last);
+                self.skip_entries(entries);
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -136,11 +141,13 @@ impl Machine {
             self.set_membership(membership);
         }
         self.engine.publish(done.changes);
+        let count = done.replies.len();
+        let last = entries[count - 1].0.log_id;
         // The batch's times are recorded before the waiters wake, because on a follower the waiters look those times up
         // at once.
         self.metrics.write_latency.applied(last.index, began);
         self.applied.advance(last.index);
-        for ((_, responder), reply) in entries.into_iter().zip(done.replies) {
+        for ((_, responder), reply) in entries.drain(..count).zip(done.replies) {
             if let Some(responder) = responder {
                 responder.send(reply);
             }
@@ -148,6 +155,7 @@ impl Machine {
         Ok(())
     }
 
+    /// Writes the first of `entries`, and those after it until the batch is full.
     fn write(&mut self, entries: &Entries) -> io::Result<Applying> {
         let mut replies = Vec::with_capacity(entries.len());
         let mut membership = None;
@@ -177,6 +185,9 @@ impl Machine {
                     None
                 }
             });
+            if round.is_full() {
+                break;
+            }
         }
         let began = SystemClock.now();
         let changes = round.commit().map_err(backend)?;
@@ -191,9 +202,9 @@ impl Machine {
 
     /// Skips log entries while the tables are damaged. The entries remain in the log, and their proposers get an
     /// unknown outcome.
-    fn skip_entries(&mut self, entries: Vec<EntryResponder<TypeConfig>>, last: LogId) {
-        self.halted = Some(last);
-        for (entry, responder) in entries {
+    fn skip_entries(&mut self, entries: &mut Vec<EntryResponder<TypeConfig>>) {
+        for (entry, responder) in entries.drain(..) {
+            self.halted = Some(entry.log_id);
             if let EntryPayload::Membership(value) = entry.payload {
                 self.set_membership(StoredMembership::new(Some(entry.log_id), value));
             }

@@ -123,6 +123,10 @@ enum Route {
 }
 
 impl Member {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the store's clients are not tenants"
+    )]
     pub(crate) fn new(parts: Parts) -> Arc<Self> {
         let me = parts.identity.member;
         let leader_signal = watch::Sender::new(());

@@ -85,6 +85,7 @@ impl ReadGate {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test has no tenants")]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -3,6 +3,7 @@
 //! This module does not interpret the entries that it applies. Invariant: the apply thread does one thing at a time, so
 //! a checkpoint, a snapshot installation and an apply never overlap.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -12,6 +13,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::oneshot;
 
+use super::log_store::LogStore;
 use super::machine::Machine;
 use super::snapshot::SnapshotDir;
 use super::tables::Tables;
@@ -24,8 +26,8 @@ use corten_store_services::offload::offload;
 /// The maximum number of log entries that are applied in one write to the tables. It is enough to make writes rare, and
 /// few enough that replies do not wait for a huge batch.
 const APPLY_MAX: usize = 1024;
-/// A batch of log entries is written to the tables once its commands reach this many bytes, so that replies do not wait
-/// for a huge batch.
+/// The most bytes of commands that are read from the log and applied at once, unless a single command is larger. It
+/// limits the memory of a member that is far behind, and how long replies wait.
 const APPLY_BYTES_MAX: usize = 4 << 20;
 /// The capacity of the apply thread's queue: one job from openraft and one from a repair, so that sending never blocks.
 const JOBS: usize = 2;
@@ -45,6 +47,21 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
+    /// Returns the handle for running jobs on `machine`, and the `Applier` that must be started to run them.
+    pub(crate) fn new(machine: Machine, tables: Arc<dyn Tables>) -> (Jobs, Self) {
+        let (jobs, queue) = mpsc::sync_channel::<Job>(JOBS);
+        let applier = Self {
+            machine,
+            queue,
+            jobs: jobs.clone(),
+        };
+        let jobs = Jobs {
+            queue: jobs,
+            tables,
+        };
+        (jobs, applier)
+    }
+
     /// Starts the apply thread, which runs queued jobs until it is stopped or all handles on the queue are dropped.
     pub(crate) fn start(self) -> io::Result<ApplyThread> {
         let Applier {
@@ -82,6 +99,7 @@ impl ApplyThread {
 /// The state machine that openraft calls. It passes each call to the apply thread as a job.
 pub(crate) struct StateMachine {
     jobs: Jobs,
+    log: LogStore,
 }
 
 /// A handle for running jobs on the apply thread, between the jobs of openraft.
@@ -92,24 +110,9 @@ pub(crate) struct Jobs {
 }
 
 impl StateMachine {
-    /// Returns the state machine handle for openraft, and the `Applier` that must be started to run its jobs.
-    pub(crate) fn new(machine: Machine, tables: Arc<dyn Tables>) -> (Self, Applier) {
-        let (jobs, queue) = mpsc::sync_channel::<Job>(JOBS);
-        let applier = Applier {
-            machine,
-            queue,
-            jobs: jobs.clone(),
-        };
-        let jobs = Jobs {
-            queue: jobs,
-            tables,
-        };
-        (Self { jobs }, applier)
-    }
-
-    /// Returns a handle for running jobs other than openraft's on the apply thread.
-    pub(crate) fn jobs(&self) -> Jobs {
-        self.jobs.clone()
+    /// Creates the state machine handle for openraft, which applies the entries of `log`.
+    pub(crate) fn new(jobs: Jobs, log: LogStore) -> Self {
+        Self { jobs, log }
     }
 }
 
@@ -149,21 +152,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
+        let mut outlines = VecDeque::new();
         while let Some(item) = entries.next().await {
-            let item = item?;
-            if let openraft::EntryPayload::Normal(command) = &item.0.payload {
-                bytes += command.0.len();
-            }
-            batch.push(item);
-            if batch.len() == APPLY_MAX || bytes >= APPLY_BYTES_MAX {
-                bytes = 0;
-                let full = std::mem::take(&mut batch);
-                self.jobs.run(move |machine| machine.apply(full)).await??;
-            }
+            outlines.push_back(item?);
         }
-        self.jobs.run(move |machine| machine.apply(batch)).await?
+        while !outlines.is_empty() {
+            let batch = next_batch(&self.log, &mut outlines).await?;
+            self.jobs.run(move |machine| machine.apply(batch)).await??;
+        }
+        Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Flusher> {
@@ -201,6 +198,26 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
+/// Takes one batch from the front of `outlines`, and reads its entries from `log`. openraft passes the entries without
+/// their commands (see `LogStore::entries_stream`). It purges no entry before that is applied.
+async fn next_batch(
+    log: &LogStore,
+    outlines: &mut VecDeque<EntryResponder<TypeConfig>>,
+) -> io::Result<Vec<EntryResponder<TypeConfig>>> {
+    let start = outlines.front().map_or(0, |(first, _)| first.log_id.index);
+    let end = start + outlines.len().min(APPLY_MAX) as u64;
+    let entries = log.read(start..end, APPLY_BYTES_MAX).await?;
+    let mut pairs = entries.iter().zip(outlines.iter());
+    if entries.is_empty() || pairs.any(|(entry, (outline, _))| entry.log_id != outline.log_id) {
+        let error = format!("the log lacks the committed entries from {start} on");
+        return Err(io::Error::other(error));
+    }
+    let responders = outlines
+        .drain(..entries.len())
+        .map(|(_, responder)| responder);
+    Ok(entries.into_iter().zip(responders).collect())
+}
+
 type OwnSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotDir>;
 
 /// openraft's snapshot builder. It only makes the applied state durable, which is all that purging the log needs. The
@@ -230,5 +247,57 @@ impl RaftSnapshotBuilder<TypeConfig> for Flusher {
         // openraft keeps only the metadata of a built snapshot, so the directory is a placeholder.
         let snapshot = SnapshotDir::placeholder();
         Ok(Snapshot { meta, snapshot })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{EntryPayload, RaftLogReader as _};
+
+    use super::*;
+    use crate::raft::types::{Command, Entry};
+    use crate::raft::wal::{Wal, WalOptions};
+
+    fn command_bytes((entry, _): &EntryResponder<TypeConfig>) -> usize {
+        match &entry.payload {
+            EntryPayload::Normal(command) => command.0.len(),
+            _ => 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_is_far_behind_loads_only_one_batch_of_commands() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let wal = Wal::open(WalOptions {
+            cache_bytes: 2 << 20,
+            ..WalOptions::new(dir.path())
+        });
+        let wal = Arc::new(wal.expect("open"));
+        let written = Vec::from_iter((0..12_u8).map(|index| Entry {
+            log_id: LogId::new_term_index(1, index.into()),
+            payload: match index {
+                0 => EntryPayload::Blank,
+                _ => EntryPayload::Normal(Command(vec![index; 1 << 20].into())),
+            },
+        }));
+        let (done, durable) = oneshot::channel();
+        let done = Box::new(move |result| drop(done.send(result)));
+        wal.append(written.clone(), done).expect("accepted");
+        durable.await.expect("answered").expect("durable");
+
+        let mut log = LogStore::new(wal);
+        let stream = log.entries_stream(0..12).await;
+        let mut outlines: VecDeque<_> = stream
+            .map(|entry| (entry.expect("read"), None))
+            .collect()
+            .await;
+        assert!(outlines.iter().map(command_bytes).sum::<usize>() < 100);
+        let mut applied = Vec::new();
+        while !outlines.is_empty() {
+            let batch = next_batch(&log, &mut outlines).await.expect("read");
+            assert!(batch.iter().map(command_bytes).sum::<usize>() <= APPLY_BYTES_MAX);
+            applied.extend(batch.into_iter().map(|(entry, _)| entry));
+        }
+        assert_eq!(applied, written);
     }
 }

@@ -39,6 +39,14 @@ pub(crate) trait Tables: Backend {
     /// How far the storage engine is behind with its compactions.
     fn backlog(&self) -> Backlog;
 
+    /// The size in bytes of the tables' files, which leaves out the rows that are still in memory.
+    fn file_bytes(&self) -> u64 {
+        self.size().allocated
+    }
+
+    /// Changes the size in bytes of the cache for the tables' files, if the storage engine has one.
+    fn resize_cache(&self, _bytes: usize) {}
+
     /// A description of the damage that a read or write has found in the tables. `None` if none was found.
     fn damage(&self) -> Option<String>;
 

@@ -16,6 +16,7 @@
 mod flusher;
 mod record;
 mod recover;
+mod scramble;
 mod spare;
 mod state;
 #[cfg(test)]
@@ -42,10 +43,13 @@ use crate::metrics::write_latency::WriteLatency;
 use crate::priority;
 pub(crate) use flusher::Flusher;
 pub(crate) use spare::Spare;
-use state::{Fetched, Location, State};
+use state::{FORMAT_SCRAMBLED, Fetched, Location, State};
 
 /// Completion callback of a write. It runs on the flusher thread and must not block.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// How many bytes of recent entries a write-ahead log keeps in memory, unless it is told otherwise.
+pub(crate) const CACHE_BYTES: usize = 16 << 20;
 
 /// The directory, sizes and metrics of a write-ahead log. The default sizes suit a member that has a few hundred MiB to
 /// spare.
@@ -75,7 +79,7 @@ impl WalOptions {
             disk: Arc::new(HostDisk),
             segment_bytes: 64 << 20,
             spare: None,
-            cache_bytes: 16 << 20,
+            cache_bytes: CACHE_BYTES,
             sync_seconds: Metrics::default().wal_fsync,
             in_flight: InFlightIo::default(),
             write_latency: WriteLatency::default(),
@@ -297,21 +301,45 @@ impl Wal {
         PurgeGuard(Arc::clone(self))
     }
 
+    /// Scrambles the entries from the next segment on, and begins that segment soon. It cannot be undone, and release
+    /// 0.2 cannot read the log afterwards.
+    pub(crate) fn scramble_entries(&self) {
+        self.shared.state.lock().next_format = FORMAT_SCRAMBLED;
+    }
+
+    /// Changes how many bytes of recent entries are kept in memory.
+    pub(crate) fn resize_cache(&self, bytes: usize) {
+        self.shared.state.lock().resize_cache(bytes);
+    }
+
     /// Returns the entries in `range`, up to about `max_bytes`, without reading the disk. `None` unless all of those
     /// entries are cached.
     pub(crate) fn read_cached(&self, range: Range<u64>, max_bytes: usize) -> Option<Vec<Entry>> {
         let fetched = self.shared.state.lock().fetch(range, max_bytes);
-        let cached = |item| match item {
-            Fetched::Cached(entry) => Some(entry),
-            Fetched::OnDisk(_) => None,
-        };
-        fetched.into_iter().map(cached).collect()
+        all_cached(fetched)
+    }
+
+    /// Returns what `outline` does, without reading the disk. `None` if that is not possible.
+    pub(crate) fn outline_cached(&self, range: Range<u64>) -> Option<Vec<Entry>> {
+        let fetched = self.shared.state.lock().outline(range);
+        all_cached(fetched)
+    }
+
+    /// The entries of `range` that exist, in order, with a placeholder for each command. Blocks while an old entry
+    /// without a command is read from the disk.
+    pub(crate) fn outline(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        let fetched = self.shared.state.lock().outline(range);
+        self.load(fetched)
     }
 
     /// The entries of `range` that exist, in order, up to about `max_bytes` of commands but at least one. Blocks while the
     /// disk is read.
     pub(crate) fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let fetched = self.shared.state.lock().fetch(range, max_bytes);
+        self.load(fetched)
+    }
+
+    fn load(&self, fetched: Vec<Fetched>) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::with_capacity(fetched.len());
         let mut reader = ColdReader {
             options: &self.shared.options,
@@ -398,6 +426,15 @@ impl ColdReader<'_> {
         file.read_exact_at(&mut data, location.offset)?;
         Ok(record::parse_lone(&Bytes::from(data), location.chain))
     }
+}
+
+/// The entries of `fetched`, or `None` if one of them must be read from the disk.
+fn all_cached(fetched: Vec<Fetched>) -> Option<Vec<Entry>> {
+    let cached = |item| match item {
+        Fetched::Cached(entry) => Some(entry),
+        Fetched::OnDisk(_) => None,
+    };
+    fetched.into_iter().map(cached).collect()
 }
 
 fn decode_entry(payload: Bytes) -> io::Result<Entry> {

@@ -12,7 +12,8 @@ use corten_store_core::backend::{
     BackendError, Batch, Cursor, Keyspace, Read, Result, Seeker, Size,
 };
 use rocksdb::{
-    ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    Cache, ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, Snapshot, WriteBatch,
+    WriteOptions,
 };
 
 use super::deferred_unlink::DeferredUnlink;
@@ -32,6 +33,7 @@ pub(super) enum Access {
 /// An open RocksDB database in one numbered state directory.
 pub(super) struct Live {
     pub(super) db: DB,
+    block_cache: Cache,
     pub(super) number: u64,
     pub(super) is_read_only: bool,
     path: PathBuf,
@@ -55,7 +57,8 @@ impl Live {
         // If an earlier process marked the database as damaged, background compaction stays off. A compaction would hit
         // the damage again and make the database read-only.
         let marked = mark::get(path);
-        let families = options.families(marked.is_none());
+        let block_cache = options.block_cache();
+        let families = options.families(&block_cache, marked.is_none());
         let is_read_only = matches!(access, Access::ReadOnly);
         let opened = if is_read_only {
             DB::open_cf_descriptors_read_only(&settings, path, families, false)
@@ -86,6 +89,7 @@ impl Live {
         };
         Ok(Self {
             db,
+            block_cache,
             number,
             is_read_only,
             path: path.to_owned(),
@@ -193,11 +197,20 @@ impl Live {
         })
     }
 
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.property_values("rocksdb.total-sst-files-size").sum()
+    }
+
+    pub(super) fn resize_cache(&self, bytes: usize) {
+        // A clone is a handle on the same cache.
+        self.block_cache.clone().set_capacity(bytes);
+    }
+
     pub(super) fn size(&self) -> Size {
         let sum = |name| self.property_values(name).sum::<u64>();
         let memory = sum("rocksdb.cur-size-all-mem-tables");
         Size {
-            allocated: sum("rocksdb.total-sst-files-size") + memory,
+            allocated: self.file_bytes() + memory,
             in_use: sum("rocksdb.estimate-live-data-size") + memory,
         }
     }

@@ -49,17 +49,21 @@ impl RocksOptions {
         options
     }
 
-    /// The descriptors of all column families, with their options. `merging` enables background compaction.
-    pub(super) fn families(&self, merging: bool) -> Vec<ColumnFamilyDescriptor> {
+    pub(super) fn block_cache(&self) -> Cache {
         let mut lru = LruCacheOptions::default();
         lru.set_capacity(self.cache_bytes);
         // The cache has only four shards, because a block that is larger than a shard is read and decompressed for each
         // lookup. By default a shard would have 512 KiB, less than the filter of a full SST file.
         lru.set_num_shard_bits(2);
-        let cache = Cache::new_lru_cache_opts(&lru);
+        Cache::new_lru_cache_opts(&lru)
+    }
+
+    /// The descriptors of all column families, which share the block cache `cache`. `merging` enables background
+    /// compaction.
+    pub(super) fn families(&self, cache: &Cache, merging: bool) -> Vec<ColumnFamilyDescriptor> {
         let family = |space: Keyspace| {
             let mut blocks = BlockBasedOptions::default();
-            blocks.set_block_cache(&cache);
+            blocks.set_block_cache(cache);
             // Index and filters count against the cache, so that memory stays bounded when the data grows.
             blocks.set_cache_index_and_filter_blocks(true);
             blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
@@ -140,8 +144,11 @@ mod tests {
             cache_bytes: 1 << 20,
             memtable_bytes: 128 << 20,
         };
-        let db =
-            rocksdb::DB::open_cf_descriptors(&options.database(), &dir, options.families(false));
+        let db = rocksdb::DB::open_cf_descriptors(
+            &options.database(),
+            &dir,
+            options.families(&options.block_cache(), false),
+        );
         let db = db.expect("a database");
         let keys = db.cf_handle(Keyspace::Key.name()).expect("a column family");
         // Each row fills a whole data block, so the SST file's index grows to 1.2 MB. The top level of that index,

@@ -75,9 +75,11 @@ fn bind(listen: &Listen) -> Result<BoundSocket, StoreError> {
 }
 
 fn bind_tcp(host: &str, port: u16) -> io::Result<TcpListener> {
-    let listener = std::net::TcpListener::bind((host, port))?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for address in std::net::ToSocketAddrs::to_socket_addrs(&(host, port))? {
+        result = result.or_else(|_| corten_base::net::listen(address));
+    }
+    result
 }
 
 fn bind_unix(path: &std::path::Path) -> io::Result<UnixListener> {

@@ -3,6 +3,7 @@
 //! The order matters: peer port, identity, log, state, Raft, bootstrap. Invariant: until the vote and the log are
 //! loaded, peers learn only that this member is starting.
 
+mod memory;
 mod open;
 
 use std::path::PathBuf;
@@ -94,6 +95,13 @@ pub(super) async fn start(
     spawn("note-peers", TaskKind::Background, peers_noted);
     let space = member::watch_space(Arc::clone(&member), background.clone());
     spawn("watch-space", TaskKind::Critical, space);
+    let memory = memory::tend(
+        settings,
+        Arc::clone(&member),
+        Arc::clone(&wal),
+        background.clone(),
+    );
+    spawn("tend-memory", TaskKind::Critical, memory);
     Ok(Started {
         member,
         apply,
@@ -154,7 +162,6 @@ pub(crate) struct State {
 /// The handles through which a member uses its state machine: for openraft, for reads, and for jobs on the apply
 /// thread.
 pub(crate) struct Handles {
-    machine: StateMachine,
     engine: Engine,
     applied: AppliedIndex,
     jobs: Jobs,
@@ -190,10 +197,9 @@ impl State {
             outgoing,
             metrics.clone(),
         )?;
-        let (machine, applier) = StateMachine::new(machine, tables);
+        let (jobs, applier) = Applier::new(machine, tables);
         let handles = Handles {
-            jobs: machine.jobs(),
-            machine,
+            jobs,
             engine,
             applied,
             incoming,
@@ -243,7 +249,8 @@ pub(crate) async fn agree(
         log.clone(),
     );
     let wal = Arc::clone(log.wal());
-    let raft = Raft::new(identity.member, config, network, log, handles.machine)
+    let machine = StateMachine::new(handles.jobs.clone(), log.clone());
+    let raft = Raft::new(identity.member, config, network, log, machine)
         .await
         .map_err(|error| StoreError::Consensus(error.to_string()))?;
     peers.follow(raft.server_metrics());

@@ -416,6 +416,15 @@ impl DiskFile for SimFile {
         Ok(())
     }
 
+    fn shorten(&self, end: u64) -> io::Result<()> {
+        let mut state = self.0.0.lock();
+        state.step()?;
+        let end = usize::try_from(end).map_err(io::Error::other)?;
+        // The durable copy keeps its zeros, as if a power loss had undone the cut.
+        state.file(self.1)?.data.truncate(end);
+        Ok(())
+    }
+
     fn wipe(&self, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());

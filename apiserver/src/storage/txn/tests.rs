@@ -216,6 +216,51 @@ async fn a_full_store_takes_an_update_only_if_it_is_exempt() {
 }
 
 #[test]
+fn the_objects_of_a_namespace_have_one_owner() {
+    for (key, owner) in [
+        ("/registry/pods/shop/web", "/registry/namespaces/shop"),
+        (
+            "/registry/example.org/widgets/shop/a",
+            "/registry/namespaces/shop",
+        ),
+        ("/registry/pods/corten/web", "/registry/namespaces/corten"),
+        ("/registry/corten/compaction", "/registry/corten/compaction"),
+    ] {
+        assert_eq!(owner_of(key), owner);
+    }
+}
+
+#[tokio::test]
+async fn one_namespace_cannot_take_all_room_for_deletions_in_a_full_store() {
+    let channel = corten_store_services::memory::channel();
+    let store = direct(&channel);
+    let alarm = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel);
+    maintenance.alarm(alarm).await.unwrap();
+    // The guards of these updates fail, so they take room in the log without filling the memory of the test.
+    let update = async |key: &str| {
+        let txn = Txn::update(key, vec![0; 1 << 20].into(), FIRST, None);
+        store.commit(&txn.exempt(Some(Exemption::Deletion))).await
+    };
+    let mut refusal = None;
+    for number in 0..130 {
+        refusal = update(&format!("/registry/pods/large/{number}"))
+            .await
+            .err();
+    }
+    let Some(Error::NoSpace { cause: Some(cause) }) = refusal else {
+        panic!("{refusal:?}");
+    };
+    assert!(cause.contains("namespaces/large"), "{cause}");
+    assert!(update("/registry/secrets/large/a").await.is_err());
+    assert!(update("/registry/pods/quiet/a").await.is_ok());
+}
+
+#[test]
 fn a_batch_ends_by_number_and_by_size() {
     let lengths =
         |sizes: &[usize]| Vec::from_iter(batches(sizes, |it| *it).iter().map(|it| it.len()));

@@ -1,7 +1,11 @@
 //! Applies lease commands: grant, revoke, checkpoint. Keep-alives never enter the log.
 //!
-//! Invariant: a revocation deletes all attached keys in one revision, in key order.
+//! Invariant: a revocation deletes all attached keys in one revision, in key order. Only a lease that has expired with
+//! more keys than one command may delete loses them in several revisions.
 
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
 use corten_proto::{
     corten::store::v1::{LeaseGrant, LeaseRevoke},
     etcd::etcdserverpb::{
@@ -16,6 +20,7 @@ use crate::{
     error::Error,
     ids::LeaseId,
     lease_rows::{self, LeaseChange, LeaseRecord},
+    read::Live,
 };
 
 impl Pending {
@@ -67,27 +72,46 @@ impl Pending {
                 _ => {}
             }
         }
-        for id in found {
-            self.revoke(id)?;
+        for (position, id) in found.into_iter().enumerate() {
+            let doomed = self.attached(id)?;
+            let has_all_keys = !self.meter.is_exceeded();
+            // A client revokes one lease at a time, and is refused before anything has changed.
+            if !request.expired && position == 0 {
+                self.meter.check()?;
+            }
+            for (key, live) in doomed {
+                self.delete(key, live);
+            }
+            self.finish();
+            if !has_all_keys {
+                // An expiry cannot be refused. The lease stays, so the leader proposes its revocation again.
+                break;
+            }
+            let row = codec::lease_row(id).to_vec();
+            self.view.batch.delete(Keyspace::Meta, row);
+            self.changes.leases.push(LeaseChange::Revoked(id));
         }
         Ok(LeaseRevokeResponse {
             header: Some(self.header()),
         })
     }
 
-    fn revoke(&mut self, id: LeaseId) -> Result<(), Error> {
-        for key in lease_rows::keys(&self.view, id)? {
+    /// The keys that are attached to the lease `id`, with their values. The list ends early with the key that exceeds
+    /// the command's limit on work.
+    fn attached(&self, id: LeaseId) -> Result<Vec<(Bytes, Live)>, Error> {
+        let mut found = Vec::new();
+        lease_rows::walk_keys(&self.view, id, |key| {
             let live = self.latest(&key)?.filter(|live| live.lease == id);
             let live =
                 live.expect("an attachment row exists only while the record names the lease");
-            self.delete(key, live);
-        }
-        self.view
-            .batch
-            .delete(Keyspace::Meta, codec::lease_row(id).to_vec());
-        self.changes.leases.push(LeaseChange::Revoked(id));
-        self.finish();
-        Ok(())
+            found.push((key, live));
+            Ok(if self.meter.is_exceeded() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
+        })?;
+        Ok(found)
     }
 
     pub(super) fn lease_checkpoint(

@@ -27,6 +27,11 @@ impl Batch {
         self.rows[space.slot()].insert(key.into(), None);
     }
 
+    /// Takes the write or deletion of a row out of the batch again.
+    pub(crate) fn forget(&mut self, space: Keyspace, key: &[u8]) {
+        self.rows[space.slot()].remove(key);
+    }
+
     /// Adds the writes and deletions of `later`, which replace those of the same rows.
     pub fn append(&mut self, later: Self) {
         for (rows, later) in self.rows.iter_mut().zip(later.rows) {

@@ -10,12 +10,15 @@ use super::{Output, Request};
 use crate::{
     history::{RevisionEvents, event_bytes},
     ids::Revision,
+    span::Span,
 };
 
 /// The most events that are buffered for one watcher. Their bytes are mostly shared with other watchers.
 const BUFFER_EVENTS_MAX: usize = 1024;
 /// The most bytes of events that the buffer of one watcher keeps in memory.
 const BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The memory that a watcher takes apart from its keys and events, in bytes.
+const WATCHER_BYTES: usize = 600;
 
 /// Kinds of events that a watcher does not want.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -163,6 +166,15 @@ impl Watcher {
             fragment: false,
         });
         total
+    }
+
+    /// The memory that the watcher holds in bytes, including the events that it shares with other watchers.
+    pub(super) fn bytes(&self) -> usize {
+        let key_bytes = match &self.request.span {
+            Span::Key(key) => key.len(),
+            Span::Range { start, end } => start.len() + end.as_ref().map_or(0, |end| end.len()),
+        };
+        WATCHER_BYTES + key_bytes + self.buffer_bytes
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -147,7 +147,7 @@ fn is_done(reply: &RaftReply) -> bool {
 fn apply(store: &mut Harness, model: &mut Model, command: &Command) -> RaftReply {
     // A read-only transaction is also run directly, without the Raft log, so that both results can be compared.
     let aside = match command {
-        Command::Txn(txn) if check::is_read_only(txn) => Some(store.store.read_txn(txn)),
+        Command::Txn(txn) if check::is_read_only(txn) => Some(store.store.read_txn(txn, &|_| true)),
         _ => None,
     };
     let before = model.revision();

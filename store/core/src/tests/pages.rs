@@ -122,7 +122,9 @@ fn later_pages_scan_only_their_own_keys() {
     let read = |from: &[u8]| {
         view.steps.set(0);
         let request = page(from, now.get(), 10);
-        let response = range::range(&view, now, Revision::ZERO, &request, Some(&counts)).unwrap();
+        let meter = crate::meter::Meter::new(u64::MAX);
+        let response =
+            range::range(&view, now, Revision::ZERO, &request, Some(&counts), &meter).unwrap();
         (response, view.steps.get())
     };
     let (first, steps) = read(b"k/");

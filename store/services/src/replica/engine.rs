@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::LeaseTtl;
+use super::headroom::Headroom;
 use super::usage::{PrefixQuota, Usage};
 use super::watches::Watches;
 use crate::offload::offload;
@@ -24,6 +25,8 @@ use crate::offload::offload;
 const COMPACTION_STEP_ROWS: usize = 1000;
 /// The pause between two steps of a compaction.
 const COMPACTION_PAUSE: Duration = Duration::from_millis(5);
+/// The percentage of its memory limit to which a member that is short of memory tries to get back.
+const RELIEF_PERCENT: u64 = 70;
 
 /// A member's reads, watches and lease TTLs, and their background work. Clones share all state.
 #[derive(Clone)]
@@ -34,6 +37,7 @@ pub struct Engine {
 struct Inner {
     store: Store,
     watches: Arc<Watches>,
+    headroom: Headroom,
     lessor: Mutex<Lessor>,
     /// The usage of the key prefixes that have a quota. `count_prefixes` sets it at startup, or it stays unset.
     usage: OnceLock<Usage>,
@@ -70,6 +74,7 @@ impl Engine {
         let inner = Inner {
             store,
             watches,
+            headroom: Headroom::default(),
             lessor,
             usage: OnceLock::new(),
             clock,
@@ -90,6 +95,30 @@ impl Engine {
     /// The registry of this member's watches.
     pub fn watches(&self) -> &Arc<Watches> {
         &self.inner.watches
+    }
+
+    /// The memory that this member has for its clients.
+    pub fn headroom(&self) -> &Headroom {
+        &self.inner.headroom
+    }
+
+    /// Ends the largest watch streams if the member is short of memory. The member calls this periodically.
+    pub fn relieve_memory(&self) {
+        let Some(shortage) = self.headroom().shortage() else {
+            return;
+        };
+        let excess = shortage
+            .used
+            .saturating_sub(shortage.limit / 100 * RELIEF_PERCENT);
+        let streams = self.inner.watches.end_largest(excess);
+        if streams > 0 {
+            tracing::warn!(
+                streams,
+                shortage.used,
+                shortage.limit,
+                "short of memory: ended the largest watch streams"
+            );
+        }
     }
 
     /// Starts tracking the usage of the key prefixes in `quotas`. Call it before any entry is applied.

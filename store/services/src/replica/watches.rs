@@ -3,7 +3,7 @@
 //!
 //! Invariant: the lock is never held across a history read or an await.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corten_store_core::hub::{Hub, Output, Refused, Request, SubscriberId};
@@ -12,6 +12,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::offload::offload;
+
+/// The bytes that the watchers of one watch stream of the store may hold while the member is short of memory.
+///
+/// Beyond this limit, the member may end the stream with `Unavailable`, and the client resumes its watches.
+const SHORT_STREAM_BYTES_MAX: usize = 1 << 20;
 
 /// All watches of a member.
 pub struct Watches {
@@ -23,14 +28,23 @@ pub struct Watches {
 
 struct State {
     hub: Hub,
-    wakers: HashMap<SubscriberId, Arc<Notify>>,
+    wakers: HashMap<SubscriberId, Arc<Waker>>,
+}
+
+/// The signals for the task of one watch stream.
+#[derive(Default)]
+struct Waker {
+    /// The stream may have output.
+    ready: Notify,
+    /// The member has removed the stream's watchers to free memory.
+    ended: Notify,
 }
 
 impl State {
     fn wake(&self, woken: impl IntoIterator<Item = SubscriberId>) {
         for id in woken {
             if let Some(waker) = self.wakers.get(&id) {
-                waker.notify_one();
+                waker.ready.notify_one();
             }
         }
     }
@@ -40,7 +54,7 @@ impl State {
 pub struct Subscription {
     watches: Arc<Watches>,
     id: SubscriberId,
-    waker: Arc<Notify>,
+    waker: Arc<Waker>,
 }
 
 impl Watches {
@@ -58,7 +72,7 @@ impl Watches {
 
     /// Registers a new watch stream of a client, initially without watchers.
     pub fn subscribe(self: &Arc<Self>) -> Subscription {
-        let waker = Arc::new(Notify::new());
+        let waker = Arc::new(Waker::default());
         let mut state = self.state.lock();
         let id = state.hub.subscribe();
         state.wakers.insert(id, Arc::clone(&waker));
@@ -72,6 +86,19 @@ impl Watches {
     /// Number of watchers, for metrics.
     pub fn count(&self) -> usize {
         self.state.lock().hub.watchers()
+    }
+
+    /// Ends the watch streams that hold most, until they have given back `bytes`. Returns how many it has ended.
+    pub(super) fn end_largest(&self, bytes: u64) -> usize {
+        let mut state = self.state.lock();
+        let doomed = largest(state.hub.bytes_by_stream(), bytes);
+        for id in &doomed {
+            state.hub.unsubscribe(*id);
+            if let Some(waker) = state.wakers.get(id) {
+                waker.ended.notify_one();
+            }
+        }
+        doomed.len()
     }
 
     pub(super) fn publish(&self, changes: &Changes) {
@@ -139,6 +166,21 @@ impl Watches {
     }
 }
 
+/// The largest of `streams` that together hold at least `bytes`. Small streams are left out, even if the others hold less.
+fn largest(streams: BTreeMap<SubscriberId, usize>, mut bytes: u64) -> Vec<SubscriberId> {
+    let mut streams = Vec::from_iter(streams);
+    streams.sort_by_key(|(_, held)| std::cmp::Reverse(*held));
+    let mut chosen = Vec::new();
+    for (id, held) in streams {
+        if bytes == 0 || held <= SHORT_STREAM_BYTES_MAX {
+            break;
+        }
+        bytes = bytes.saturating_sub(held as u64);
+        chosen.push(id);
+    }
+    chosen
+}
+
 impl Subscription {
     /// Adds a watcher with the id `watch`, or with an id that the hub assigns if `watch` is 0. Returns the watcher's id
     /// and the current revision.
@@ -160,12 +202,17 @@ impl Subscription {
     /// Requests a progress notification; `poll` returns it once all earlier events were sent.
     pub fn request_progress(&self) {
         self.watches.state.lock().hub.request_progress(self.id);
-        self.waker.notify_one();
+        self.waker.ready.notify_one();
     }
 
     /// Waits until `poll` may have output for this watch stream. Cancel-safe.
     pub async fn ready(&self) {
-        self.waker.notified().await;
+        self.waker.ready.notified().await;
+    }
+
+    /// Waits until the member has ended this watch stream to free memory. The stream then has no watchers.
+    pub async fn ended(&self) {
+        self.waker.ended.notified().await;
     }
 
     /// Takes the watch responses that are ready to be sent, up to about `bytes_max`. If the result is not empty, more
@@ -194,5 +241,18 @@ impl Drop for Subscription {
         let mut state = self.watches.state.lock();
         state.hub.unsubscribe(self.id);
         state.wakers.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_more_streams_end_than_the_shortage_needs_and_no_small_one() {
+        let streams = [(1, 2 << 20), (2, 1000), (3, 8 << 20)];
+        let streams = BTreeMap::from(streams.map(|(id, bytes)| (SubscriberId(id), bytes)));
+        assert_eq!(largest(streams.clone(), 8 << 20), [SubscriberId(3)]);
+        assert_eq!(largest(streams, u64::MAX), [3, 1].map(SubscriberId));
     }
 }

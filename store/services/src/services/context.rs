@@ -2,6 +2,7 @@
 //! conversion of refusals to gRPC statuses. Invariant: a header has the revision at which its response was made, never
 //! a later revision.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,23 +12,26 @@ use corten_proto::etcd::etcdserverpb::{
     AlarmRequest, AlarmType, PutRequest, ResponseHeader, TxnRequest, alarm_request::AlarmAction,
 };
 use corten_proto::exemption::Exemption;
-use corten_store_core::{Error, Revision, Store, level};
+use corten_store_core::{Error, Revision, Room, Store, level};
 use parking_lot::Mutex;
-use prost::Message as _;
+use prost::Message;
 use tokio::sync::Semaphore;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use super::access::Options;
 use super::passwords::Passwords;
 use super::quota::{self, Quota};
 use crate::calls::Calls;
 use crate::offload::offload;
+use crate::replica::headroom::{Headroom, Held};
 use crate::replica::usage::{OverQuota, Reservation};
 use crate::replica::{ProposeError, Replica};
 
 /// The maximum number of long reads that run concurrently. Each holds its result in memory, and shares the blocking
 /// thread pool with Raft's log.
 const LONG_READS_MAX: usize = 16;
+/// How many bytes of a key an error message shows.
+const SHOWN_KEY_BYTES_MAX: usize = 256;
 
 #[derive(Clone)]
 pub(super) struct Context {
@@ -44,6 +48,10 @@ struct Inner {
 }
 
 impl Context {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the store's clients are not tenants"
+    )]
     pub(super) fn new(replica: Arc<dyn Replica>, options: Options, calls: Calls) -> Self {
         let inner = Inner {
             replica,
@@ -77,6 +85,32 @@ impl Context {
 
     pub(super) fn store(&self) -> &Store {
         self.replica().engine().store()
+    }
+
+    pub(super) fn headroom(&self) -> &Headroom {
+        self.replica().engine().headroom()
+    }
+
+    /// Runs `read`, whose result takes its memory from the member's headroom. The response holds that memory.
+    pub(super) fn read_in_headroom<T>(
+        &self,
+        read: impl FnOnce(&Store, Room<'_>) -> Result<T, Error>,
+    ) -> Result<Response<T>, Error> {
+        let held = RefCell::new(Held::default());
+        let room = |bytes| self.headroom().grow(&mut held.borrow_mut(), bytes);
+        let result = read(self.store(), &room)?;
+        Ok(holding(result, held.into_inner()))
+    }
+
+    /// The response with the `result` of a write that has been applied. If the member lacks the memory for it, the
+    /// error has the code by which clients know that a write may have taken effect.
+    pub(super) fn write_response<T: Message>(&self, result: T) -> Result<Response<T>, Status> {
+        match self.headroom().hold(result.encoded_len()) {
+            Some(held) => Ok(holding(result, held)),
+            None => Err(Status::unavailable(
+                "corten: the request was applied, but the member lacks the memory for its response",
+            )),
+        }
     }
 
     /// A header for a response made at a revision.
@@ -125,13 +159,17 @@ impl Context {
             let needed = request.level;
             return Err(refused(Error::LevelTooLow { needed, level }));
         }
-        if request.encoded_len() > self.options().request_bytes_max {
+        let bytes = request.encoded_len();
+        if bytes > self.options().request_bytes_max {
             return Err(refused(Error::RequestTooLarge));
         }
+        let Some(_held) = self.headroom().hold(bytes) else {
+            return Err(refused(Error::NoMemory));
+        };
         let is_alarm = matches!(request.command, Some(Command::Alarm(_)));
         if self.store().no_space()
             && !is_alarm
-            && !quota::fits_into_log(self.replica().log_room(), request.encoded_len() as u64)
+            && !quota::fits_into_log(self.replica().log_room(), bytes as u64)
         {
             return Err(self.no_space());
         }
@@ -186,18 +224,37 @@ impl Context {
         Err(self.no_space())
     }
 
-    /// Whether `txn` asks for an exemption from the quota and the NOSPACE alarm, and there is still room for it.
-    pub(super) fn is_exempt(&self, txn: &TxnRequest) -> bool {
-        let Some(exemption) = Exemption::of(txn) else {
-            return false;
+    /// Checks a transaction that may put as `check_quota` does, unless it asks for an exemption from the quota and the
+    /// NOSPACE alarm, and there is still room for it.
+    pub(super) async fn check_txn_quota(&self, txn: &TxnRequest) -> Result<(), Status> {
+        let cost = txn.encoded_len();
+        let exemption = Exemption::of(txn).filter(|_| self.store().level() >= level::EXEMPTIONS);
+        let Some(exemption) = exemption else {
+            return self.check_quota(cost).await;
         };
         let beyond_quota = match self.replica().quota_bytes() {
             0 => 0,
             limit => self.store().size().allocated.saturating_sub(limit),
         };
-        let log_room = self.replica().log_room();
-        self.store().level() >= level::EXEMPTIONS
-            && quota::admits_exempt(exemption, beyond_quota, log_room, txn.encoded_len() as u64)
+        let room = quota::exempt_room(exemption, beyond_quota, self.replica().log_room());
+        if cost as u64 > room {
+            return self.check_quota(cost).await;
+        }
+        let owner = quota::marked_key(txn, exemption);
+        if exemption == Exemption::Renewal || self.inner.quota.take_share(owner, cost as u64, room)
+        {
+            return Ok(());
+        }
+        self.check_quota(cost).await.map_err(|status| {
+            if status.code() != Code::ResourceExhausted {
+                return status;
+            }
+            let owner = String::from_utf8_lossy(&owner[..owner.len().min(SHOWN_KEY_BYTES_MAX)]);
+            Status::resource_exhausted(format!(
+                "{}: the deletions in {owner} have used their share of the room that is kept for deletions",
+                status.message()
+            ))
+        })
     }
 
     /// The error for a request that a full store refuses. It has etcd's text, followed by the cause if a disk is full.
@@ -254,6 +311,15 @@ impl Context {
     pub(super) fn revision(&self) -> Revision {
         self.store().revision()
     }
+}
+
+/// The response with `result`, which keeps `held` in its extensions for as long as it exists.
+fn holding<T>(result: T, held: Held) -> Response<T> {
+    let mut response = Response::new(result);
+    if held.is_counted() {
+        response.extensions_mut().insert(Arc::new(held));
+    }
+    response
 }
 
 /// Converts an exceeded prefix quota to a gRPC status. The code is that of a full store, so that clients do not retry

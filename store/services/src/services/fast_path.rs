@@ -18,6 +18,7 @@ use super::context::Context;
 use super::kv::Kv;
 use super::reject_if_corrupt;
 use crate::offload::offload;
+use crate::replica::headroom::Held;
 
 /// Responses of this many bytes or more are encoded on a blocking thread.
 const LONG_BYTES: usize = 64 << 10;
@@ -128,8 +129,21 @@ fn read<T: Message + Default>(
     Ok(Request::from_parts(headers, extensions, message))
 }
 
+/// An encoded response that counts against the member's memory until the client has read it.
+struct Counted {
+    bytes: BytesMut,
+    _held: Arc<Held>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 async fn encode<T: Message + 'static>(answer: Response<T>) -> Result<Bytes, Status> {
-    let answer = answer.into_inner();
+    let (_, answer, mut extensions) = answer.into_parts();
+    let held = extensions.remove::<Arc<Held>>();
     let len = answer.encoded_len();
     let write = move || {
         let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + len);
@@ -141,7 +155,10 @@ async fn encode<T: Message + 'static>(answer: Response<T>) -> Result<Bytes, Stat
         answer
             .encode(&mut bytes)
             .map_err(|error| Status::internal(error.to_string()))?;
-        Ok(bytes.freeze())
+        Ok(match held {
+            None => bytes.freeze(),
+            Some(held) => Bytes::from_owner(Counted { bytes, _held: held }),
+        })
     };
     if len < LONG_BYTES {
         return write();

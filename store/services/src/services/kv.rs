@@ -7,7 +7,7 @@ use corten_proto::etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, kv_server, request_op,
 };
-use corten_store_core::{Error, Revision, Span, check};
+use corten_store_core::{Error, Revision, Span, Store, check};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
@@ -49,14 +49,18 @@ impl Kv {
             .await?;
         // Only a single key is read on the async thread. A range can take long even with a limit, because all its keys
         // are counted.
+        let read = |context: &Context, request: &RangeRequest| {
+            context.read_in_headroom(|store, room| store.range_within(request, room))
+        };
         let mut response = if request.range_end.is_empty() {
-            self.0.store().range(&request).map_err(refused)?
+            read(&self.0, &request).map_err(refused)?
         } else {
-            self.0.blocking(move |store| store.range(&request)).await?
+            let context = self.0.clone();
+            self.0.blocking(move |_| read(&context, &request)).await?
         };
         self.0.confirm(permit)?;
-        response.header = self.0.complete(&response.header);
-        Ok(Response::new(response))
+        response.get_mut().header = self.0.complete(&response.get_ref().header);
+        Ok(response)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -67,7 +71,7 @@ impl Kv {
         match self.0.propose_for(&origin, Command::Put(request)).await? {
             (revision, raft_reply::Result::Put(mut response)) => {
                 response.header = self.0.header(revision);
-                Ok(Response::new(response))
+                self.0.write_response(response)
             }
             _ => Err(mismatch()),
         }
@@ -83,7 +87,7 @@ impl Kv {
         match self.0.propose_for(&origin, command).await? {
             (revision, raft_reply::Result::DeleteRange(mut response)) => {
                 response.header = self.0.header(revision);
-                Ok(Response::new(response))
+                self.0.write_response(response)
             }
             _ => Err(mismatch()),
         }
@@ -104,14 +108,14 @@ impl Kv {
         if check::is_read_only(&request) {
             return self.read_txn(&origin, request).await;
         }
-        if check::may_put(&request) && !self.0.is_exempt(&request) {
-            self.0.check_quota(request.encoded_len()).await?;
+        if check::may_put(&request) {
+            self.0.check_txn_quota(&request).await?;
         }
         let _held = self.0.admit_txn(&request)?;
         match self.0.propose_for(&origin, Command::Txn(request)).await? {
             (revision, raft_reply::Result::Txn(mut response)) => {
                 response.header = self.0.header(revision);
-                Ok(Response::new(response))
+                self.0.write_response(response)
             }
             _ => Err(mismatch()),
         }
@@ -153,13 +157,13 @@ impl Kv {
             .0
             .permit(origin, |store, _, caller| store.check_txn(caller, &request))
             .await?;
-        let mut response = self
-            .0
-            .blocking(move |store| store.read_txn(&request))
-            .await?;
+        let context = self.0.clone();
+        let read =
+            move |_: &Store| context.read_in_headroom(|store, room| store.read_txn(&request, room));
+        let mut response = self.0.blocking(read).await?;
         self.0.confirm(permit)?;
-        response.header = self.0.complete(&response.header);
-        Ok(Response::new(response))
+        response.get_mut().header = self.0.complete(&response.get_ref().header);
+        Ok(response)
     }
 }
 

@@ -21,6 +21,10 @@ pub(super) struct Passwords {
 }
 
 impl Passwords {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the store's clients are not tenants"
+    )]
     pub(super) fn new(cost: u32) -> Self {
         let turns = Arc::new(Semaphore::new(CONCURRENCY_MAX));
         Self { cost, turns }

@@ -3,8 +3,12 @@
 //! The NOSPACE alarm itself is enforced at apply time, on all members alike. Invariant: bytes written since the last
 //! size sample are added to it, so a burst cannot bypass the limit.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use parking_lot::Mutex;
 
+use corten_proto::etcd::etcdserverpb::TxnRequest;
 use corten_proto::exemption::Exemption;
 use corten_store_core::Store;
 
@@ -13,6 +17,9 @@ use corten_store_core::Store;
 #[derive(Default)]
 pub(super) struct Quota {
     sample: Mutex<Option<Sample>>,
+    /// The bytes of exempt deletions that this member has admitted since the store last had room, by the hash of their
+    /// owner. `None` stands for all owners beyond `OWNERS_MAX`.
+    shares: Mutex<HashMap<Option<u64>, u64>>,
 }
 
 #[derive(Clone, Copy)]
@@ -33,32 +40,57 @@ const SAMPLE_EVERY_BYTES: u64 = 4 << 20;
 /// The last bytes of room in the Raft log, which no client's request gets. They are for votes, alarms and the expiry of
 /// leases, without which the member could not even serve reads.
 const LOG_BYTES_KEPT: u64 = 1 << 20;
+/// How many owners of exempt deletions get a share of their own. All further owners have one share together.
+const OWNERS_MAX: usize = 10_000;
 
 /// Whether a client's request of `cost` bytes may go into a Raft log that has `log_room` bytes left.
 pub(super) fn fits_into_log(log_room: u64, cost: u64) -> bool {
     log_room >= LOG_BYTES_KEPT + cost
 }
 
-/// Whether a full store accepts a transaction of `cost` bytes with this exemption. The store's size is `beyond_quota`
-/// bytes above its quota, and its Raft log has `log_room` bytes left.
+/// The bytes that a full store has left for transactions with this exemption. The store's size is `beyond_quota` bytes
+/// above its quota, and its Raft log has `log_room` bytes left.
 ///
 /// Renewals come all the time, so they stop first and leave room for deletions. Those leave room for plain deletes.
-pub(super) fn admits_exempt(
-    exemption: Exemption,
-    beyond_quota: u64,
-    log_room: u64,
-    cost: u64,
-) -> bool {
+pub(super) fn exempt_room(exemption: Exemption, beyond_quota: u64, log_room: u64) -> u64 {
     let (beyond_quota_max, log_room_min): (u64, u64) = match exemption {
         Exemption::Renewal => (64 << 20, 32 << 20),
         Exemption::Deletion => (128 << 20, 8 << 20),
     };
-    beyond_quota + cost <= beyond_quota_max && log_room >= log_room_min + cost
+    let above_quota = beyond_quota_max.saturating_sub(beyond_quota);
+    above_quota.min(log_room.saturating_sub(log_room_min))
+}
+
+/// The key in the comparison that marks `txn` with `exemption`. It names the owner whose share the transaction uses.
+pub(super) fn marked_key(txn: &TxnRequest, exemption: Exemption) -> &[u8] {
+    let version = exemption.mark("").target_union;
+    let mark = txn
+        .compare
+        .iter()
+        .find(|compare| compare.target_union == version);
+    mark.map_or(&[], |mark| &mark.key)
 }
 
 impl Quota {
+    /// Charges an exempt deletion of `cost` bytes to `owner`, and returns whether the owner may still have that much.
+    /// `room` bytes are left for such deletions.
+    ///
+    /// An owner may take only as much as it leaves. So the first gets at most half of the room, the next half of the
+    /// rest, and so on.
+    pub(super) fn take_share(&self, owner: &[u8], cost: u64, room: u64) -> bool {
+        let mut shares = self.shares.lock();
+        let hash = Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(owner));
+        let has_own_share = shares.len() < OWNERS_MAX || shares.contains_key(&hash);
+        let taken = shares.entry(hash.filter(|_| has_own_share)).or_default();
+        let fits = *taken + cost <= room.saturating_sub(cost);
+        if fits {
+            *taken += cost;
+        }
+        fits
+    }
+
     /// Whether a request of `cost` bytes fits below the quota `limit` and into the `room` that the disk has left. A
-    /// `limit` of zero means no quota.
+    /// `limit` of zero means no quota. A store that has room is no longer full, so the shares then begin anew.
     pub(super) fn admits(
         &self,
         store: &Store,
@@ -66,6 +98,14 @@ impl Quota {
         room: impl Fn() -> u64,
         cost: u64,
     ) -> bool {
+        let fits = self.fits(store, limit, room, cost);
+        if fits {
+            self.shares.lock().clear();
+        }
+        fits
+    }
+
+    fn fits(&self, store: &Store, limit: u64, room: impl Fn() -> u64, cost: u64) -> bool {
         let mut sample = self.sample.lock();
         let fits = |sample: Sample| {
             let grown = store.written().saturating_sub(sample.written);
@@ -111,7 +151,7 @@ mod tests {
             (128, 64, [false, false, true]),
         ] {
             let log_room = log_room_mib << 20;
-            let admits = |exemption| admits_exempt(exemption, beyond_quota_mib << 20, log_room, 1);
+            let admits = |exemption| exempt_room(exemption, beyond_quota_mib << 20, log_room) > 0;
             let admitted = [
                 admits(Exemption::Renewal),
                 admits(Exemption::Deletion),
@@ -119,6 +159,24 @@ mod tests {
             ];
             assert_eq!(admitted, expected, "{beyond_quota_mib}, {log_room_mib}");
         }
+    }
+
+    #[test]
+    fn one_owner_takes_at_most_half_of_the_room_that_it_finds() {
+        let quota = Quota::default();
+        let mut room = 64;
+        for (owner, expected) in [("a", 32), ("b", 16), ("a", 16), ("c", 8)] {
+            while quota.take_share(owner.as_bytes(), 1, room) {
+                room -= 1;
+            }
+            assert_eq!(room, expected, "{owner}");
+        }
+        let (store, _) = Store::open(Arc::new(MemoryBackend::new())).expect("opened");
+        assert!(quota.admits(&store, 0, || u64::MAX, 1));
+        assert!(
+            quota.take_share(b"a", 1, room),
+            "the store has had room again"
+        );
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::access::Origin;
 use super::context::Context;
 use crate::calls::counted;
+use crate::replica::headroom::SMALL_BYTES_MAX;
 use crate::replica::watches::Subscription;
 
 /// How many responses are buffered for one watch stream. The number is small, because the backlog belongs in the watch
@@ -28,6 +29,11 @@ use crate::replica::watches::Subscription;
 const RESPONSES_MAX: usize = 8;
 /// The approximate limit on the bytes of events that a watch stream takes from the watch hub at once.
 const POLL_BYTES_MAX: usize = 1024 * 1024;
+/// The number of watchers that a store member accepts while its memory is almost used up. An API server cannot work without
+/// its watch, so it must be able to open that again.
+///
+/// Beyond this limit, a stream that asks for another watcher ends with `Unavailable`.
+const CRITICAL_WATCHERS_MAX: usize = 256;
 /// Interval of progress notifications for idle watchers. Upstream's API server relies on about this value.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// How often a watch stream that requires a leader checks that a leader is known.
@@ -39,6 +45,10 @@ const LEADERLESS_CHECKS_MAX: u32 = 3;
 const NO_WATCH: i64 = -1;
 /// The gRPC metadata key with which a client asks that its watch stream ends when the member has no leader.
 const REQUIRE_LEADER: &str = "hasleader";
+/// The error with which a member that is short of memory ends a watch stream. Its code is `Unavailable`, after which
+/// etcd's clients resume their watches.
+const SHORT_OF_MEMORY: &str =
+    "corten: the member is short of memory, and has ended this watch stream";
 
 pub(super) struct Watch(pub(super) Context);
 
@@ -91,8 +101,13 @@ struct Stream {
     answers: mpsc::Sender<Result<WatchResponse, Status>>,
 }
 
-/// The error that ends a watch stream because its client has disconnected.
-struct Gone;
+/// Why a watch stream cannot go on.
+enum Ended {
+    /// The client has disconnected.
+    Gone,
+    /// The member lacks the memory for the stream.
+    ShortOfMemory,
+}
 
 impl Stream {
     async fn run(
@@ -100,15 +115,28 @@ impl Stream {
         mut requests: Streaming<WatchRequest>,
         leader_check: Option<tokio::time::Interval>,
     ) {
-        // Both outcomes are normal: the client disconnected, or it was sent the reason for closing.
-        let _: Result<(), Gone> = self.serve(&mut requests, leader_check).await;
+        // `serve` waits for as long as its client does not read, so the member's signal is awaited outside of it.
+        let served = tokio::select! {
+            biased;
+            () = self.subscription.ended() => Err(Ended::ShortOfMemory),
+            served = self.serve(&mut requests, leader_check) => served,
+        };
+        // The other outcomes are normal: the client disconnected, or it was sent the reason for closing.
+        if let Err(Ended::ShortOfMemory) = served {
+            drop(self.subscription);
+            // Sending fails only if the client has disconnected meanwhile.
+            let _ = self
+                .answers
+                .send(Err(Status::unavailable(SHORT_OF_MEMORY)))
+                .await;
+        }
     }
 
     async fn serve(
         &self,
         requests: &mut Streaming<WatchRequest>,
         mut leader_check: Option<tokio::time::Interval>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Ended> {
         let mut progress = tokio::time::interval(PROGRESS_EVERY);
         let mut leaderless = 0;
         let mut open = true;
@@ -117,7 +145,7 @@ impl Stream {
                 biased;
                 // Each arm of this `select!` is cancel-safe: what it waits for, such as a request or a timer tick, is
                 // either taken completely or not at all.
-                () = self.answers.closed() => return Err(Gone),
+                () = self.answers.closed() => return Err(Ended::Gone),
                 request = requests.message(), if open => match request {
                     Ok(Some(request)) => {
                         self.context.calls().received(request.encoded_len());
@@ -126,7 +154,7 @@ impl Stream {
                     // The client has half-closed the stream and may still read responses. etcd's clients do not do
                     // this, but other clients may.
                     Ok(None) => open = false,
-                    Err(_) => return Err(Gone),
+                    Err(_) => return Err(Ended::Gone),
                 },
                 () = self.subscription.ready() => self.deliver().await?,
                 _ = progress.tick() => {
@@ -138,14 +166,14 @@ impl Stream {
                     let lost = self.context.require_leader();
                     leaderless = if lost.is_err() { leaderless + 1 } else { 0 };
                     if let (Err(status), true) = (lost, leaderless > LEADERLESS_CHECKS_MAX) {
-                        return self.answers.send(Err(status)).await.map_err(|_| Gone);
+                        return self.answers.send(Err(status)).await.map_err(|_| Ended::Gone);
                     }
                 }
             }
         }
     }
 
-    async fn handle(&self, request: WatchRequest) -> Result<(), Gone> {
+    async fn handle(&self, request: WatchRequest) -> Result<(), Ended> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
@@ -168,7 +196,11 @@ impl Stream {
         }
     }
 
-    async fn create(&self, create: &WatchCreateRequest) -> Result<(), Gone> {
+    async fn create(&self, create: &WatchCreateRequest) -> Result<(), Ended> {
+        let watches = self.context.replica().engine().watches();
+        if self.context.headroom().is_critical() && watches.count() >= CRITICAL_WATCHERS_MAX {
+            return Err(Ended::ShortOfMemory);
+        }
         let wanted = wanted(create);
         // A watch is authorized only when it is created, so a running watch outlives a revoked permission.
         let permit = self.context.permit(&self.origin, |_, auth, caller| {
@@ -190,7 +222,7 @@ impl Stream {
         }
     }
 
-    async fn refuse(&self, cancel_reason: String) -> Result<(), Gone> {
+    async fn refuse(&self, cancel_reason: String) -> Result<(), Ended> {
         let response = self.response(NO_WATCH, self.context.revision());
         self.send(WatchResponse {
             created: true,
@@ -201,7 +233,7 @@ impl Stream {
         .await
     }
 
-    async fn deliver(&self) -> Result<(), Gone> {
+    async fn deliver(&self) -> Result<(), Ended> {
         loop {
             let outputs = self.subscription.poll(POLL_BYTES_MAX);
             if outputs.is_empty() {
@@ -249,8 +281,15 @@ impl Stream {
         }
     }
 
-    async fn send(&self, response: WatchResponse) -> Result<(), Gone> {
-        self.answers.send(Ok(response)).await.map_err(|_| Gone)
+    async fn send(&self, response: WatchResponse) -> Result<(), Ended> {
+        // Each stream encodes its own copy of an event, so one write can take as much memory as there are streams.
+        if response.encoded_len() > SMALL_BYTES_MAX && self.context.headroom().is_critical() {
+            return Err(Ended::ShortOfMemory);
+        }
+        self.answers
+            .send(Ok(response))
+            .await
+            .map_err(|_| Ended::Gone)
     }
 }
 

@@ -19,8 +19,9 @@ use crate::raft::types::Node;
 /// rejects users and roles until the level rises. A check costs a few comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// While this member leads, raises the cluster level as far as all members support and `policy` allows. Runs until
-/// `shutdown`, or until the highest known level is reached.
+/// While this member leads, raises the cluster level as far as all members support and `policy` allows. On every member,
+/// changes the format of the write-ahead log once the level allows it. Runs until `shutdown`, or until the highest known
+/// level is reached.
 pub(crate) async fn raise_level(member: Arc<Member>, policy: RaiseLevel, shutdown: Shutdown) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -29,8 +30,12 @@ pub(crate) async fn raise_level(member: Arc<Member>, policy: RaiseLevel, shutdow
             () = shutdown.wait() => return,
             _ = tick.tick() => {}
         }
+        let current = member.engine().store().level();
+        if current >= level::SCRAMBLED_LOG {
+            member.parts.wal.scramble_entries();
+        }
         // The cluster level never falls, so at the highest known level this task is done.
-        if member.engine().store().level() >= level::KNOWN {
+        if current >= level::KNOWN {
             return;
         }
         if !member.raft().is_leader() {

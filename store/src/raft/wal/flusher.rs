@@ -79,8 +79,7 @@ impl Flusher {
                 if let Some(upto) = mark.last() {
                     self.shared.options.write_latency.logged(upto, began);
                 }
-                let cache_bytes = self.shared.options.cache_bytes;
-                self.shared.state.lock().written(mark, cache_bytes);
+                self.shared.state.lock().written(mark);
                 for callback in done {
                     callback(Ok(()));
                 }
@@ -144,6 +143,8 @@ impl Writer {
                     let flushed = writes.flush(self.file.as_ref());
                     flushed.and_then(|()| self.rotate(segment))
                 }
+                // Only zeros lie beyond the end, so this need not wait for the writes before it.
+                Op::Shorten { end } => self.file.shorten(end),
                 Op::Done(done) => {
                     waiting.push(done);
                     Ok(())

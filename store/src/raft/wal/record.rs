@@ -5,6 +5,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::scramble::{SALT_LEN, scramble, unscramble};
+
 /// The size in bytes of a WAL record's header: the length (4), the checksum (4) and the kind (1).
 pub(super) const HEADER_LEN: usize = 9;
 /// WAL records start at multiples of this many bytes.
@@ -34,9 +36,15 @@ pub(super) enum Kind {
     Purge = 6,
     /// Last record of a segment that has a successor.
     End = 7,
+    /// One log entry (`LogEntry`) as `scramble` writes it. Only segments of the format `FORMAT_SCRAMBLED` have these.
+    ScrambledEntry = 8,
 }
 
 impl Kind {
+    pub(super) fn is_entry(self) -> bool {
+        matches!(self, Kind::Entry | Kind::ScrambledEntry)
+    }
+
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
         Some(match byte {
             1 => Kind::Head,
@@ -46,6 +54,7 @@ impl Kind {
             5 => Kind::Truncate,
             6 => Kind::Purge,
             7 => Kind::End,
+            8 => Kind::ScrambledEntry,
             _ => return None,
         })
     }
@@ -57,9 +66,9 @@ pub(super) fn padded_len(payload_len: usize) -> usize {
 }
 
 /// The most bytes that a record takes in the file for a protobuf message of `message_len` bytes, including the optional
-/// `CLOSING` bytes.
+/// salt or `CLOSING` bytes.
 pub(super) fn padded_len_max(message_len: usize) -> usize {
-    padded_len(message_len + CLOSING.len())
+    padded_len(message_len + SALT_LEN.max(CLOSING.len()))
 }
 
 /// Appends one WAL record to `out`, and updates the chained checksum `chain`. Returns the record's padded size in
@@ -84,7 +93,9 @@ pub(super) fn put(
         1 + message_len,
         "record payload of announced length"
     );
-    if out[out.len() - 1].count_ones() < 2 {
+    if kind == Kind::ScrambledEntry {
+        scramble(out, body + 1);
+    } else if out[out.len() - 1].count_ones() < 2 {
         out.extend_from_slice(&CLOSING);
     }
     let payload_len = out.len() - body - 1;
@@ -129,6 +140,7 @@ pub(super) fn body(data: &Bytes, at: usize, payload_len: usize) -> Option<&[u8]>
 #[derive(Debug)]
 pub(super) struct Parsed {
     pub(super) kind: Kind,
+    /// The protobuf message, which is no longer scrambled.
     pub(super) payload: Bytes,
     pub(super) crc: u32,
     /// Offset of the byte after the padding.
@@ -143,6 +155,10 @@ pub(super) fn parse(data: &Bytes, at: usize, chain: u32) -> Option<Parsed> {
         return None;
     }
     let payload = data.slice(at + HEADER_LEN..at + HEADER_LEN + len);
+    let payload = match kind {
+        Kind::ScrambledEntry => unscramble(&payload)?,
+        _ => payload,
+    };
     Some(Parsed {
         kind,
         payload,

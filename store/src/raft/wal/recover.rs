@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::flusher::create_segment;
 use super::record::{self, Kind, Parsed};
-use super::state::{FORMAT, Location, State, first_chain};
+use super::state::{FORMAT, FORMAT_SCRAMBLED, Location, State, first_chain};
 use super::torn_tail;
 use super::{WalError, WalOptions, decode_entry, in_file, segment_path};
 use crate::disk::DiskFile;
@@ -140,7 +140,7 @@ fn read_segment(
         }
         _ => return Err(bad(0, "a head record")),
     };
-    if head.format != FORMAT {
+    if ![FORMAT, FORMAT_SCRAMBLED].contains(&head.format) {
         return Err(WalError::Format {
             file: segment_path(&options.dir, segment),
             format: head.format,
@@ -149,7 +149,7 @@ fn read_segment(
     if head.segment != segment {
         return Err(bad(0, "a head of this number"));
     }
-    state.note_segment(segment);
+    state.note_segment(segment, head.format);
     if oldest {
         state.vote = head.vote.as_ref().map(codec::vote);
         state.committed = head.committed.as_ref().map(codec::log_id);
@@ -175,7 +175,7 @@ fn read_segment(
             tail.offset = end;
             break;
         }
-        replay(options, state, parsed, location).map_err(|what| bad(tail.offset, &what))?;
+        replay(state, parsed, location).map_err(|what| bad(tail.offset, &what))?;
         tail.offset = end;
         tail.chain = crc;
     }
@@ -187,19 +187,14 @@ fn read_segment(
     Ok(Some(tail))
 }
 
-fn replay(
-    options: &WalOptions,
-    state: &mut State,
-    parsed: Parsed,
-    location: Location,
-) -> Result<(), String> {
+fn replay(state: &mut State, parsed: Parsed, location: Location) -> Result<(), String> {
     let log_id = |payload: Bytes| {
         pb::LogId::decode(payload)
             .map(|id| codec::log_id(&id))
             .map_err(|error| error.to_string())
     };
     match parsed.kind {
-        Kind::Entry => {
+        Kind::Entry | Kind::ScrambledEntry => {
             // The payload is copied, so that a cached entry does not keep the whole file's buffer alive.
             let payload = Bytes::copy_from_slice(&parsed.payload);
             let entry = decode_entry(payload).map_err(|error| error.to_string())?;
@@ -210,7 +205,7 @@ fn replay(
                     entry.log_id.index
                 ));
             }
-            state.push(entry, location, options.cache_bytes);
+            state.push(entry, location);
             state.all_written();
         }
         Kind::Vote => {

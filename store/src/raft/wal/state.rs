@@ -4,9 +4,10 @@
 //! This module does no I/O. Invariant: file positions are assigned here, in order, so each write of the flusher
 //! continues where its previous write ended.
 
+mod cache;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use corten_proto::corten::store::v1 as pb;
@@ -17,9 +18,12 @@ use super::record::{self, Kind};
 use super::{Done, WalOptions};
 use crate::raft::codec;
 use crate::raft::types::{Entry, LogId, Vote};
+use cache::entry_bytes;
 
-/// The format version of WAL segments. A segment with another version is refused.
+/// The format version of WAL segments that every release can read. A segment with an unknown version is refused.
 pub(super) const FORMAT: u32 = 1;
+/// The format version of WAL segments whose entries are scrambled. Release 0.2 cannot read them.
+pub(super) const FORMAT_SCRAMBLED: u32 = 2;
 /// The bytes that are kept free in a WAL segment for its closing `End` record.
 const END_LEN: u64 = 16;
 
@@ -38,6 +42,7 @@ struct Slot {
     log_id: LogId,
     entry: Option<Entry>,
     bytes: usize,
+    has_command: bool,
 }
 
 /// A log entry that was looked up: either the cached entry, or the location from which to read it.
@@ -51,6 +56,10 @@ pub(super) enum Op {
     Write {
         offset: u64,
         data: Bytes,
+    },
+    /// Frees the preallocated space after the offset `end`, where the current segment ends early.
+    Shorten {
+        end: u64,
     },
     /// Syncs the current segment, which is complete, and creates this segment as the next.
     Rotate {
@@ -93,6 +102,8 @@ pub(super) struct State {
     /// The log index of the first element of `slots`. If `slots` is empty, the index of the next entry to be appended.
     first: u64,
     cached_bytes: usize,
+    /// How many bytes of entries may stay cached once they are written.
+    cache_bytes_max: usize,
     /// The lowest log index that is still cached in memory.
     cached_from: u64,
     /// The entries below this log index have been written to the segment files, and may be evicted from the cache.
@@ -101,6 +112,10 @@ pub(super) struct State {
     /// Highest entry index ever written to each segment.
     segments: BTreeMap<u64, Option<u64>>,
     segment: u64,
+    /// The format of the current segment.
+    format: u32,
+    /// The lowest format that new segments get. The format never falls.
+    pub(super) next_format: u32,
     offset: u64,
     chain: u32,
     ops: Vec<Op>,
@@ -131,11 +146,14 @@ impl State {
             slots: VecDeque::new(),
             first: 0,
             cached_bytes: 0,
+            cache_bytes_max: options.cache_bytes,
             cached_from: 0,
             written: 0,
             generation: 0,
             segments: BTreeMap::new(),
             segment: 0,
+            format: FORMAT,
+            next_format: FORMAT,
             offset: 0,
             chain: 0,
             ops: Vec::new(),
@@ -198,14 +216,19 @@ impl State {
             )));
         }
         let message = codec::entry_to_pb(&entry);
-        let location = self.put(Kind::Entry, &message, options);
-        self.push(entry, location, options.cache_bytes);
+        self.make_room(message.encoded_len(), options);
+        let kind = match self.format {
+            FORMAT => Kind::Entry,
+            _ => Kind::ScrambledEntry,
+        };
+        let location = self.put_record(kind, &message);
+        self.push(entry, location);
         Ok(())
     }
 
     /// Adds an entry to the in-memory index and the cache. `location` is the position that its record was given in a
     /// segment.
-    pub(super) fn push(&mut self, entry: Entry, location: Location, cache_bytes: usize) {
+    pub(super) fn push(&mut self, entry: Entry, location: Location) {
         if self.slots.is_empty() {
             self.cached_from = self.cached_from.max(self.first);
         }
@@ -216,10 +239,11 @@ impl State {
         self.slots.push_back(Slot {
             location,
             log_id: entry.log_id,
+            has_command: matches!(entry.payload, EntryPayload::Normal(_)),
             entry: Some(entry),
             bytes,
         });
-        self.evict(cache_bytes);
+        self.evict();
     }
 
     pub(super) fn save_vote(&mut self, vote: Vote, options: &WalOptions) {
@@ -319,25 +343,6 @@ impl State {
         self.ops.push(Op::Done(done));
     }
 
-    pub(super) fn fetch(&self, range: Range<u64>, max_bytes: usize) -> Vec<Fetched> {
-        let start = range.start.max(self.first);
-        let end = range.end.min(self.next_index());
-        let mut budget = max_bytes;
-        let mut found = Vec::with_capacity(end.saturating_sub(start) as usize);
-        for index in start..end {
-            let slot = &self.slots[(index - self.first) as usize];
-            if !found.is_empty() && slot.bytes > budget {
-                break;
-            }
-            budget = budget.saturating_sub(slot.bytes);
-            found.push(match &slot.entry {
-                Some(entry) => Fetched::Cached(entry.clone()),
-                None => Fetched::OnDisk(slot.location),
-            });
-        }
-        found
-    }
-
     /// Whether there is something to write.
     pub(super) fn has_work(&self) -> bool {
         let last_words = self.closed && self.committed_dirty;
@@ -368,11 +373,11 @@ impl State {
 
     /// Records that the batch with this mark has been written to the files, so that its entries can be evicted from the
     /// cache.
-    pub(super) fn written(&mut self, mark: Mark, cache_bytes: usize) {
+    pub(super) fn written(&mut self, mark: Mark) {
         if mark.generation == self.generation {
             self.written = self.written.max(mark.next);
         }
-        self.evict(cache_bytes);
+        self.evict();
     }
 
     /// Marks all entries as written, after recovery.
@@ -396,12 +401,13 @@ impl State {
     pub(super) fn begin_segment(&mut self, segment: u64) {
         self.seal();
         self.segment = segment;
+        self.format = self.format.max(self.next_format);
         self.offset = 0;
         self.buffer_offset = 0;
         self.chain = first_chain(segment);
         self.segments.insert(segment, None);
         let head = pb::SegmentHead {
-            format: FORMAT,
+            format: self.format,
             segment,
             vote: self.vote.as_ref().map(codec::vote_to_pb),
             committed: self.committed.as_ref().map(codec::log_id_to_pb),
@@ -420,7 +426,8 @@ impl State {
     }
 
     /// Registers a segment that recovery found on disk, before its entries are replayed.
-    pub(super) fn note_segment(&mut self, segment: u64) {
+    pub(super) fn note_segment(&mut self, segment: u64, format: u32) {
+        self.format = format;
         self.segments.entry(segment).or_default();
     }
 
@@ -435,12 +442,9 @@ impl State {
         self.first != self.purged.map_or(0, |id| id.index + 1)
     }
 
-    fn put(&mut self, kind: Kind, message: &impl Message, options: &WalOptions) -> Location {
-        self.rotate_if_full(
-            record::padded_len_max(message.encoded_len()) as u64,
-            options,
-        );
-        self.put_record(kind, message)
+    fn put(&mut self, kind: Kind, message: &impl Message, options: &WalOptions) {
+        self.make_room(message.encoded_len(), options);
+        self.put_record(kind, message);
     }
 
     fn put_record(&mut self, kind: Kind, message: &impl Message) -> Location {
@@ -459,14 +463,22 @@ impl State {
         }
     }
 
-    fn rotate_if_full(&mut self, padded: u64, options: &WalOptions) {
-        // A segment without entries is never rotated, so a record that is larger than a segment gets a segment to
-        // itself.
+    /// Begins the next segment if the current one has no room for a message of `message_len` bytes, or has an old format.
+    fn make_room(&mut self, message_len: usize, options: &WalOptions) {
+        // A segment without entries is never full, so a record that is larger than a segment gets a segment to itself.
         let only_head = self.segments.get(&self.segment).is_none_or(Option::is_none);
-        if self.offset + padded + END_LEN <= options.segment_bytes || only_head {
+        let padded = record::padded_len_max(message_len) as u64;
+        let is_full = self.offset + padded + END_LEN > options.segment_bytes && !only_head;
+        // A new format waits for the spare segment, because without that the disk may be full.
+        let has_spare = || options.spare.as_ref().is_none_or(|spare| spare.bytes() > 0);
+        let ends_early = self.format < self.next_format && has_spare();
+        if !is_full && !ends_early {
             return;
         }
         self.put_record(Kind::End, &());
+        if !is_full {
+            self.ops.push(Op::Shorten { end: self.offset });
+        }
         let next = self.segment + 1;
         self.seal();
         self.ops.push(Op::Rotate { segment: next });
@@ -483,34 +495,5 @@ impl State {
         let offset = self.buffer_offset;
         self.buffer_offset += data.len() as u64;
         self.ops.push(Op::Write { offset, data });
-    }
-
-    fn evict(&mut self, cache_bytes: usize) {
-        while self.cached_bytes > cache_bytes
-            && self.cached_from < self.written.min(self.next_index())
-        {
-            let at = (self.cached_from - self.first) as usize;
-            self.cached_from += 1;
-            let slot = &mut self.slots[at];
-            if slot.entry.take().is_some() {
-                self.cached_bytes -= slot.bytes;
-            }
-        }
-    }
-
-    fn uncache(&mut self, slot: &Slot) {
-        if slot.entry.is_some() {
-            self.cached_bytes -= slot.bytes;
-        }
-    }
-}
-
-fn entry_bytes(entry: &Entry) -> usize {
-    const OVERHEAD: usize = size_of::<Slot>();
-    match &entry.payload {
-        EntryPayload::Normal(command) => OVERHEAD + command.0.len(),
-        EntryPayload::Blank => OVERHEAD,
-        // A membership is a few hundred bytes; its exact size does not matter to a budget of MiBs.
-        EntryPayload::Membership(_) => OVERHEAD + 1024,
     }
 }

@@ -3,6 +3,7 @@
 
 mod damage;
 pub(crate) mod flips;
+mod scrambled;
 
 use std::path::Path;
 use std::sync::mpsc;

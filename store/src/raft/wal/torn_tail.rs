@@ -11,7 +11,7 @@
 //!
 //! Invariant: a record made unreadable by one flipped bit is classified as damaged. A torn record is not, except with a
 //! probability of one in 2³² per bit. A sector that lost its only set bit is ambiguous and counts as damage, which
-//! loses nothing.
+//! loses nothing. These odds hold for every value only if entries are scrambled (see `scramble`).
 
 use bytes::Bytes;
 
@@ -34,7 +34,7 @@ pub(super) fn is_damaged(data: &Bytes, at: usize, chain: u32) -> bool {
         return false;
     }
     // The length field lies within one sector, so a torn write cannot leave an impossible length.
-    let is_small = Kind::from_byte(header.kind).is_some_and(|kind| kind != Kind::Entry);
+    let is_small = Kind::from_byte(header.kind).is_some_and(|kind| !kind.is_entry());
     if header.len > PAYLOAD_LEN_MAX || is_small && header.len > SMALL_LEN_MAX {
         return true;
     }
@@ -56,9 +56,10 @@ pub(super) fn is_damaged(data: &Bytes, at: usize, chain: u32) -> bool {
         is_zero(&data[from..to])
     };
     // A record without a sector of zeros was written completely, so it is damaged. A sector of zeros suggests a torn
-    // write, but may also be real content, so the record still counts as damaged if a single wrong bit explains its
-    // checksum.
-    !parts.any(is_missing) || has_wrong_bit(data, at, chain, &header)
+    // write. Unless the record is scrambled, it may also be real content, so the record still counts as damaged if a
+    // single wrong bit explains its checksum.
+    let may_hold_zeros = header.kind != Kind::ScrambledEntry as u8;
+    !parts.any(is_missing) || may_hold_zeros && has_wrong_bit(data, at, chain, &header)
 }
 
 fn is_zero(data: &[u8]) -> bool {

@@ -212,16 +212,17 @@ async fn exempt_writes_use_the_spare_segment_and_leave_room_for_deletes() {
         value: vec![7; 1 << 20].into(),
         ..Default::default()
     };
-    let request = etcd::TxnRequest {
-        compare: vec![Exemption::Deletion.mark("terminating")],
+    // Each write has its own owner, because one owner gets only half of the room.
+    let request = |owner: i32| etcd::TxnRequest {
+        compare: vec![Exemption::Deletion.mark(&owner.to_string())],
         success: vec![etcd::RequestOp {
-            request: Some(etcd::request_op::Request::RequestPut(put)),
+            request: Some(etcd::request_op::Request::RequestPut(put.clone())),
         }],
         failure: Vec::new(),
     };
     let mut mebibytes = 0;
     let refusal = loop {
-        match processes.kv(0).txn(request.clone()).await {
+        match processes.kv(0).txn(request(mebibytes)).await {
             Ok(_) => mebibytes += 1,
             Err(refusal) => break refusal,
         }

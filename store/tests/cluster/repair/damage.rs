@@ -29,9 +29,13 @@ fn flip(path: &Path, from: usize, count: usize) {
     std::fs::write(path, data).expect("written");
 }
 
-/// Corrupts 16 bytes in the middle of the records of a WAL segment under the data directory `dir`.
+/// Corrupts 16 bytes in the middle of the records of the last WAL segment under the data directory `dir`.
 pub(super) fn damage_log(dir: &Path) {
-    let log = files(&dir.join("wal"), ".wal").pop().expect("a log");
+    // The first segment of a new cluster ends after a few records, when the format of the log changes.
+    let log = files(&dir.join("wal"), ".wal")
+        .into_iter()
+        .max()
+        .expect("a log");
     let data = std::fs::read(&log).expect("read");
     let end = data.iter().rposition(|byte| *byte != 0).expect("not empty");
     flip(&log, end / 2, 16);

@@ -247,7 +247,7 @@ fn the_search_through_header_like_content_is_limited() {
 fn a_newer_segment_format_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().expect("temp dir");
     let head = corten_proto::corten::store::v1::SegmentHead {
-        format: state::FORMAT + 1,
+        format: state::FORMAT_SCRAMBLED + 1,
         segment: 1,
         ..Default::default()
     };
@@ -260,7 +260,7 @@ fn a_newer_segment_format_is_not_reported_as_damage() {
     std::fs::write(segment_path(dir.path(), 1), &data).expect("written");
     let error = Wal::open(options(dir.path())).err().expect("refused");
     assert!(
-        matches!(error, WalError::Format { format, .. } if format == state::FORMAT + 1),
+        matches!(error, WalError::Format { format, .. } if format == state::FORMAT_SCRAMBLED + 1),
         "{error}"
     );
 }

@@ -115,9 +115,13 @@ fn a_flipped_bit_is_not_mistaken_for_a_torn_tail() {
     let ends = [vec![0; 5], vec![1], vec![7, 128], vec![0; 700], zeros];
     let ends = ends.iter().map(|end| (end.clone(), None));
     let votes = [1, 256].map(|term| (vec![2], Some(term)));
-    for (end, vote) in ends.chain(votes) {
+    let both_formats = |case: (Vec<u8>, Option<u64>)| [(case.clone(), false), (case, true)];
+    for ((end, vote), is_scrambled) in ends.chain(votes).flat_map(both_formats) {
         let disk = SimDisk::new(0);
         let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
+        if is_scrambled {
+            wal.scramble_entries();
+        }
         add(&wal, &[vec![3; 20], end]);
         flusher.turn();
         if let Some(term) = vote {
@@ -187,9 +191,16 @@ fn a_torn_write_is_never_reported_as_damage() {
         };
         let disk = SimDisk::new(seed);
         let (wal, mut flusher) = prepare(&disk).expect("an empty directory");
+        // In a third of the runs each, scrambling begins before the torn write, with it, or not at all.
+        if seed % 3 == 0 {
+            wal.scramble_entries();
+        }
         add(&wal, &values(3));
         flusher.turn();
         let synced = all(&wal);
+        if seed % 3 == 1 {
+            wal.scramble_entries();
+        }
         add(&wal, &values(6));
         let whole = all(&wal);
         // Power is lost at any operation of this write, including a segment rotation.
