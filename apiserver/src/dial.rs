@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 pub use agent::CONNECT_TIMEOUT;
-pub use corten_tunnel::Purpose;
+pub use corten_tunnel::{Payer, Purpose};
 pub use tunnels::{Credential, Tunnels};
 
 /// The kubelet port, if the Node reports none.
@@ -166,6 +166,7 @@ impl Dialer {
         pod: &PodName,
         address: SocketAddr,
         purpose: Purpose,
+        payer: Option<&Payer>,
     ) -> io::Result<Connection> {
         let host = address.ip().to_string();
         let Some(node) = node else {
@@ -179,6 +180,7 @@ impl Dialer {
                 address,
             },
             purpose,
+            payer,
             address: Some((&host, address.port())),
         };
         Box::pin(self.connect(&dial)).await
@@ -189,12 +191,14 @@ impl Dialer {
         self: &Arc<Self>,
         node: &Node,
         address: SocketAddr,
+        payer: Option<&Payer>,
     ) -> io::Result<Connection> {
         let host = address.ip().to_string();
         let dial = route::Dial {
             node,
             target: Target::HostPort(address.port()),
             purpose: Purpose::Proxy,
+            payer,
             address: Some((&host, address.port())),
         };
         Box::pin(self.connect(&dial)).await

@@ -33,6 +33,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use corten_base::tasks::isolated;
+use corten_base::tenants::{FairSemaphore, Tenant};
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -69,7 +70,8 @@ pub struct ImagesConfig {
     pub providers: CredentialProviders,
     /// The policy for which pods may use an image that is already on the node.
     pub verification: Verification,
-    /// Maximum concurrent pulls.
+    /// How many pulls the pods of one namespace can have at once. The node runs one more, so that a namespace whose
+    /// registry is slow does not hold up the pulls of all others.
     pub pulls_max: usize,
 }
 
@@ -81,7 +83,7 @@ pub struct Images {
     auth_files: Vec<PathBuf>,
     providers: CredentialProviders,
     verification: Verification,
-    slots: Arc<tokio::sync::Semaphore>,
+    slots: FairSemaphore,
     /// A lock that allows only one costly check of a pod's pull Secrets at a time, so that such checks cannot take up
     /// the blocking pool.
     checking: tokio::sync::Mutex<()>,
@@ -102,6 +104,7 @@ impl Images {
     /// Opens the image store, and creates it if it does not exist.
     pub fn open(config: ImagesConfig) -> Result<Self, ImageError> {
         corten_base::tls::install_provider();
+        let pulls_max = u32::try_from(config.pulls_max).unwrap_or(u32::MAX).max(1);
         Ok(Self {
             store: Arc::new(Store::open(&config.root)?),
             additional: config.additional,
@@ -109,7 +112,7 @@ impl Images {
             auth_files: config.auth_files,
             providers: config.providers,
             verification: config.verification,
-            slots: Arc::new(tokio::sync::Semaphore::new(config.pulls_max.max(1))),
+            slots: FairSemaphore::new(pulls_max.saturating_add(1), pulls_max),
             checking: tokio::sync::Mutex::new(()),
             flights: Mutex::new(HashMap::new()),
             gate: tokio::sync::RwLock::new(()),
@@ -228,10 +231,10 @@ impl Images {
                 pulled: None,
             }); // the pull before ours brought it
         }
-        let slot = Arc::clone(&self.slots).acquire_owned().await;
-        let slot = slot.map_err(|e| ImageError::Store {
-            cause: e.to_string(),
-        })?;
+        let slot = self
+            .slots
+            .acquire(&Tenant::of(&request.pod.namespace), 1)
+            .await;
         let began = Instant::now();
         let record = Box::pin(self.pull(request, &reference, slot)).await?;
         self.record_pulled(&record.id).await?;
@@ -321,7 +324,7 @@ impl Images {
         &self,
         request: &ImageRequest,
         reference: &Reference,
-        slot: tokio::sync::OwnedSemaphorePermit,
+        slot: corten_base::tenants::FairPermit,
     ) -> Result<ImageRecord, ImageError> {
         let image = request.image.clone();
         let hosts = self.registry_hosts(reference.registry()).await;

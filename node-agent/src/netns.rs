@@ -15,6 +15,10 @@ use tokio::sync::Semaphore;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the temporary threads that create sockets inside pods' network namespaces. All pods share the limit, so such
 /// a thread must never wait for a pod.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a permit is held only while a socket is created"
+)]
 static THREADS: Semaphore = Semaphore::const_new(256);
 
 /// Connects to a port on the loopback interface of the network namespace `netns`, or of the host if `netns` is `None`.

@@ -460,10 +460,11 @@ async fn forget_connections(ips: Vec<IpAddr>) {
     if ips.is_empty() {
         return;
     }
-    let is_pods = move |connection: &conntrack::Connection| {
-        ips.contains(&connection.source.ip()) || ips.contains(&connection.reply_source.ip())
+    let delete = move || {
+        ips.into_iter()
+            .try_for_each(|ip| conntrack::delete_of(ip).map(drop))
     };
-    if let Err(error) = netlink(move || Ok(conntrack::delete(&is_pods)?)).await {
+    if let Err(error) = netlink(move || Ok(delete()?)).await {
         tracing::warn!(%error, "cannot delete a pod's conntrack entries");
     }
 }

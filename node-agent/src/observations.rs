@@ -48,6 +48,10 @@ pub struct Observer {
 }
 
 impl Observer {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a permit is held for one short reading of the kernel's files"
+    )]
     pub fn new(context: Arc<NodeContext>, proxy_socket: Option<PathBuf>) -> Arc<Self> {
         Arc::new(Self {
             context,

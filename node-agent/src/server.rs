@@ -11,6 +11,7 @@
 //! ```
 
 pub mod access;
+mod allowance;
 mod cadvisor;
 pub mod cri;
 mod entrance;
@@ -37,6 +38,7 @@ use corten_base::limit::ClientLimit;
 use corten_base::net::{Accept, Io, Listener};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tenants::Shares;
 use corten_base::tls::{TlsListener, peer_identity};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -77,6 +79,8 @@ pub struct AgentServer {
     listener: Listeners,
     entrance: Entrance,
     tls: Arc<rustls::ServerConfig>,
+    /// The memory for exec, attach and port-forward sessions, in bytes.
+    session_memory: Shares,
 }
 
 impl AgentServer {
@@ -96,6 +100,7 @@ impl AgentServer {
             listener,
             entrance,
             tls,
+            session_memory: allowance::memory_of_node(),
         })
     }
 
@@ -154,6 +159,7 @@ impl AgentServer {
                 allowed,
                 scrapers: self.scrapers.clone(),
                 peer: Arc::clone(&client),
+                session_memory: self.session_memory.clone(),
             };
             spawn("agent-connection", TaskKind::Connection, async move {
                 let mut serving = Box::pin(serve(stream, router));

@@ -19,6 +19,7 @@ pub(crate) mod host_path;
 pub mod nfs;
 mod sharing;
 mod tokens;
+mod turns;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -70,6 +71,7 @@ const API_WAIT: Duration = Duration::from_secs(2);
 pub struct Volumes {
     source: Arc<dyn ObjectSource>,
     tokens: Tokens,
+    turns: turns::Turns,
     storage: Option<Arc<Storage>>,
     certificates: Option<Certificates>,
     nfs: nfs::Mounter,
@@ -89,8 +91,12 @@ struct Sizes {
 }
 
 impl Sizes {
+    fn of(&self, name: &str) -> usize {
+        self.by_name.get(name).copied().unwrap_or(0)
+    }
+
     fn without(&self, name: &str) -> usize {
-        self.total - self.by_name.get(name).copied().unwrap_or(0)
+        self.total - self.of(name)
     }
 
     fn set(&mut self, name: &str, bytes: usize) {
@@ -125,6 +131,7 @@ impl Volumes {
         Self {
             source,
             tokens: Tokens::default(),
+            turns: turns::Turns::default(),
             storage: None,
             certificates: None,
             nfs: nfs::Mounter::default(),
@@ -220,22 +227,19 @@ impl Volumes {
         volume: &Volume,
         is_refresh: bool,
     ) -> Result<Option<Payload>, SetupError> {
-        content::Reader {
+        let (last_bytes, bytes_elsewhere) = match self.sizes.lock().get(&request.pod_ref.uid) {
+            Some(sizes) => (sizes.of(&volume.name), sizes.without(&volume.name)),
+            None => (0, 0),
+        };
+        let reader = content::Reader {
             is_refresh,
-            bytes_elsewhere: self.bytes_elsewhere(request, volume),
+            bytes_elsewhere,
             source: &*self.source,
             tokens: &self.tokens,
             certificates: self.certificates.as_ref(),
             request,
-        }
-        .read(volume)
-        .await
-    }
-
-    fn bytes_elsewhere(&self, request: &VolumeRequest, volume: &Volume) -> usize {
-        let sizes = self.sizes.lock();
-        let of_pod = sizes.get(&request.pod_ref.uid);
-        of_pod.map_or(0, |it| it.without(&volume.name))
+        };
+        self.turns.read(&reader, volume, last_bytes).await
     }
 
     async fn write(
@@ -248,6 +252,8 @@ impl Volumes {
         let group = fs_group(&request.pod);
         let bytes = payload.bytes;
         let work = corten_base::tasks::blocking(move || {
+            // The closure takes the whole payload, so that its turn lasts as long as its files.
+            let payload = payload;
             if payload.sensitive {
                 ensure_mounted(&dir, "tmpfs", None, Access::CONTENT)?
             } else {

@@ -200,6 +200,7 @@ pub fn resume(context: Arc<NodeContext>, pod: Arc<Pod>) -> WorkerHandle {
 
 /// Spawns the task of a pod's worker and returns its handle. The worker first adopts the sandbox and containers that an
 /// earlier agent has left on disk.
+#[expect(clippy::disallowed_methods, reason = "the permits belong to one pod")]
 fn spawn(
     context: Arc<NodeContext>,
     pod: Arc<Pod>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::tls::{TlsError, TlsFiles, client_config, peer_identity};
-use corten_tunnel::{Purpose, Target};
+use corten_tunnel::{Payer, Purpose, Target};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -34,12 +34,14 @@ impl Dialer {
         self: &Arc<Self>,
         node: &Node,
         resolved: Option<IpAddr>,
+        payer: Option<&Payer>,
     ) -> io::Result<TlsStream<Connection>> {
         let host = resolved.map(|ip| ip.to_string()).or(node.host.clone());
         let dial = Dial {
             node,
             target: Target::Agent,
             purpose: Purpose::Agent,
+            payer,
             address: host.as_deref().map(|host| (host, node.port)),
         };
         let connecting = Box::pin(self.handshake(node, || self.connect(&dial)));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::tasks::{TaskKind, spawn};
-use corten_tunnel::{OpenError, Purpose, Target};
+use corten_tunnel::{OpenError, Payer, Purpose, Target};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::tunnels::{Known, Route};
@@ -56,6 +56,8 @@ pub(super) struct Dial<'a> {
     /// What the node is asked for if its tunnel is used.
     pub(super) target: Target,
     pub(super) purpose: Purpose,
+    /// The tenant to which a stream through the tunnel is charged. `None` for the cluster's own connections.
+    pub(super) payer: Option<&'a Payer>,
     /// The host and port of a direct connection. `None` if the Node has no address.
     pub(super) address: Option<(&'a str, u16)>,
 }
@@ -194,13 +196,13 @@ impl Dialer {
     /// Connects through the newest of the node's tunnels that takes streams. Returns `None` if there is none.
     async fn open_stream(&self, dial: &Dial<'_>) -> Option<io::Result<Connection>> {
         for opener in self.tunnels.openers(&dial.node.name) {
-            let outcome: io::Result<Connection> =
-                match timeout(TUNNEL_TIMEOUT, opener.open(&dial.target, dial.purpose)).await {
-                    Ok(Ok(stream)) => Ok(Box::new(stream)),
-                    Ok(Err(OpenError::Closed(_))) => continue,
-                    Ok(Err(error)) => Err(io::Error::other(error)),
-                    Err(_) => Err(io::Error::other("the node's tunnel does not answer")),
-                };
+            let opening = opener.open(&dial.target, dial.purpose, dial.payer);
+            let outcome: io::Result<Connection> = match timeout(TUNNEL_TIMEOUT, opening).await {
+                Ok(Ok(stream)) => Ok(Box::new(stream)),
+                Ok(Err(OpenError::Closed(_))) => continue,
+                Ok(Err(error)) => Err(io::Error::other(error)),
+                Err(_) => Err(io::Error::other("the node's tunnel does not answer")),
+            };
             self.dials.count(Route::Tunnel, outcome.is_ok());
             return Some(outcome);
         }
@@ -255,7 +257,7 @@ impl Dialer {
             return false;
         };
         let connect = || async {
-            let stream = opener.open(&Target::Agent, Purpose::Agent).await;
+            let stream = opener.open(&Target::Agent, Purpose::Agent, None).await;
             Ok(Box::new(stream.map_err(io::Error::other)?) as Connection)
         };
         let handshake = self.handshake(node, connect);

@@ -110,6 +110,10 @@ pub(super) struct Known {
 }
 
 impl Default for Tunnels {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "tunnels belong to nodes, and are also counted by node"
+    )]
     fn default() -> Self {
         Self {
             nodes: Mutex::new(Nodes {

@@ -25,7 +25,7 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::turns::{Place, Turns};
-pub(crate) use response::{admit_stream, charge_response};
+pub(crate) use response::{admit_stream, charge_response, payer};
 
 /// The size in bytes of JSON up to which a request is processed in its connection's task. Even work that is quadratic
 /// in an input of this size takes less than a second.

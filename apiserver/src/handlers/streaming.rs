@@ -40,7 +40,8 @@ pub(super) use proxy::forwarded_headers;
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
-use crate::dial::Dialer;
+use crate::dial::{Dialer, Payer};
+use crate::fairness::{compute, tenancy};
 use crate::http::request::{Body, empty, relayed};
 use crate::http::verb::Verb;
 use crate::objects::{Objects, Resource};
@@ -98,14 +99,17 @@ impl Streaming {
         let agents = self.agents.as_ref().ok_or_else(|| {
             Status::service_unavailable("this server has no certificate to reach node agents with")
         })?;
-        // The request takes one of its namespace's stream slots on the node, and the response body holds that slot. An
+        // The request takes one of its tenant's stream slots on the node, and the response body holds that slot. An
         // upgrade response has no body and so frees the slot at once, which is right because the node agent no longer
         // counts an upgraded connection.
-        let is_limited = !caller.user.in_group(crate::access::user::GROUP_MASTERS);
-        let share = is_limited
-            .then(|| agents.shares.take(node_name, &info.namespace))
+        let payer = payer_of(caller);
+        let share = payer
+            .as_ref()
+            .map(|payer| agents.shares.take(node_name, &payer.tenant))
             .transpose()?;
-        let connection = agents.connect(node_name, &node, None).await?;
+        let connection = agents
+            .connect(node_name, &node, None, payer.as_ref())
+            .await?;
         let response = forward(connection, request, location, &info.subresource).await?;
         let hold_share = move |error| {
             let _held = &share;
@@ -167,6 +171,12 @@ impl Streaming {
             node.at("metadata").text("name")
         )))
     }
+}
+
+/// The tenant to which the caller's connection to a node or a pod is charged. `None` for an administrator, who must be
+/// able to reach the pods of a namespace that has used up its share.
+fn payer_of(caller: &Caller) -> Option<Payer> {
+    compute::payer().filter(|_| !tenancy::acts_for_cluster(&caller.user))
 }
 
 /// The maximum size in bytes of the error body that is read from a node agent. Upstream has the same limit
@@ -282,6 +292,7 @@ async fn refusal(reply: Response<Incoming>) -> Status {
     match code {
         400 => Status::bad_request(text),
         404 => Status::with_code(code, Reason::NotFound, text),
+        429 => Status::too_many_requests(text, 1),
         503 => Status::service_unavailable(text),
         code => {
             let message = format!(

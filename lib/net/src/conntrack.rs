@@ -1,5 +1,6 @@
 //! Lists, deletes and replaces entries of netfilter's connection tracking table.
 
+mod address;
 mod pin;
 
 use std::io;
@@ -17,6 +18,7 @@ use nix::sys::socket::SockProtocol;
 use crate::error::{Result, during, found};
 use crate::socket::Socket;
 
+pub use address::delete_of;
 pub use pin::pin;
 
 /// The netlink attribute `CTA_ZONE` of `linux/netfilter/nfnetlink_conntrack.h`. The zone and the original tuple

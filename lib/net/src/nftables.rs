@@ -6,7 +6,7 @@ use std::time::Duration;
 use netlink_packet_core::{NLM_F_DUMP, NetlinkDeserializable, NetlinkHeader, NlasIterator};
 use netlink_packet_netfilter::nftables::{
     DataAttribute, GenAttribute, GenMessage, ListAttribute, NfTablesMessage, RuleAttribute,
-    RuleMessage, SetElementAttribute, SetElementList, SetElementMessage,
+    RuleMessage, SetElementAttribute, SetElementList, SetElementMessage, TableMessage,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -20,6 +20,8 @@ use crate::socket::Socket;
 const COMMENT: u8 = 0;
 /// The size of `struct nfgenmsg`, with which each message of netfilter begins.
 const NETFILTER_HEADER_BYTES: usize = 4;
+/// `NFTA_TABLE_NAME` of `linux/netfilter/nf_tables.h`.
+const TABLE_NAME: u16 = 1;
 /// `NFTA_SET_ELEM_LIST_ELEMENTS` of `linux/netfilter/nf_tables.h`.
 const LIST_ELEMENTS: u16 = 3;
 /// `NFTA_SET_ELEM_EXPIRATION`.
@@ -28,6 +30,42 @@ const EXPIRATION: u16 = 5;
 const KEY_VALUE: [u16; 2] = [1, 1];
 /// `NFTA_SET_ELEM_EXPR`, in it `NFTA_EXPR_DATA`, and in that `NFTA_COUNTER_PACKETS`.
 const COUNTER_PACKETS: [u16; 3] = [7, 2, 2];
+
+/// The attributes of a response, which are read here because the netlink library does not know all of them.
+struct Attributes(Vec<u8>);
+
+impl NetlinkDeserializable for Attributes {
+    type Error = std::io::Error;
+    fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> std::io::Result<Self> {
+        let after_header = payload.get(NETFILTER_HEADER_BYTES..);
+        Ok(Self(after_header.unwrap_or_default().to_vec()))
+    }
+}
+
+/// The family and name of each table of the families `ip`, `ip6` and `inet`. The cost does not depend on what the tables
+/// contain, whereas `nft list tables` of nftables 1.0.6 takes longer the more rules they have.
+pub fn tables() -> Result<Vec<(&'static str, String)>> {
+    during("list the nftables tables", || {
+        let socket = Socket::open(SockProtocol::NetlinkNetFilter)?;
+        let mut tables = Vec::new();
+        for (family, number) in [
+            ("ip", NetfilterProtoFamily::IPv4),
+            ("ip6", NetfilterProtoFamily::IPv6),
+            ("inet", NetfilterProtoFamily::Inet),
+        ] {
+            let get = NfTablesMessage::GetTable(TableMessage {
+                attributes: Vec::new(),
+            });
+            let request = NetfilterMessage::new(NetfilterHeader::new(number, 0, 0), get);
+            socket.exchange(request, NLM_F_DUMP, &mut |Attributes(response)| {
+                let name = nested(&response, &[TABLE_NAME]).unwrap_or_default();
+                let name = String::from_utf8_lossy(&name);
+                tables.push((family, name.trim_end_matches('\0').to_owned()));
+            })?;
+        }
+        Ok(tables)
+    })
+}
 
 /// The comment of the element `ip` in a set of single addresses, in a table of the family `inet`. `None` if there is no
 /// such table, set, element or comment.
@@ -126,15 +164,6 @@ pub struct CountedElement {
 
 /// The elements of a set in a table of the family `inet`. Empty if there is no such table or set.
 pub fn counted_elements(table: &str, set: &str) -> Result<Vec<CountedElement>> {
-    /// The attributes of a response, which are read here because the netlink library knows no counter in an element.
-    struct Attributes(Vec<u8>);
-    impl NetlinkDeserializable for Attributes {
-        type Error = std::io::Error;
-        fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> std::io::Result<Self> {
-            let after_header = payload.get(NETFILTER_HEADER_BYTES..);
-            Ok(Self(after_header.unwrap_or_default().to_vec()))
-        }
-    }
     let attributes = vec![
         SetElementList::Table(table.to_owned()),
         SetElementList::Set(set.to_owned()),

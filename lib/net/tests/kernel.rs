@@ -194,6 +194,45 @@ fn only_the_selected_connections_are_deleted() -> corten_net::Result<()> {
 }
 
 #[test]
+fn the_connections_of_an_address_are_deleted_without_reading_those_of_others()
+-> corten_net::Result<()> {
+    alone(|| {
+        // The entries of one address fill several datagrams of a dump.
+        sh("for pod in 10.0.0.1 10.0.0.2; do
+                for port in $(seq 300); do echo -I -p udp -s $pod -d 10.96.0.1 --sport $port --dport 53 -t 600; done | conntrack -R -
+                conntrack -I -p tcp -s $pod -d 10.96.0.1 --sport 9 --dport 80 --state ESTABLISHED -t 600 --zone 3
+                conntrack -I -p udp -s 192.0.2.1 -d 10.96.0.${pod##*.} --sport 9 --dport 53 -r $pod -q 192.0.2.1 --reply-port-src 5353 --reply-port-dst 9 -t 600
+            done
+            for pod in fd00::1 fd00::2; do
+                conntrack -I -p udp -s $pod -d fd00::9 --sport 9 --dport 53 -t 600
+                conntrack -I -p udp -s fd00::9 -d $pod --sport 9 --dport 53 -t 600
+            done");
+        assert_eq!(conntrack::delete_of(ip("10.0.0.1"))?, 302);
+        conntrack::delete_of(ip("fd00::1"))?;
+        let left = sh("conntrack -L -f ipv4; conntrack -L -f ipv6");
+        assert_eq!(left.lines().count(), 304, "{left}");
+        assert!(!left.contains("=10.0.0.1 ") && !left.contains("=fd00::1 "));
+        Ok(())
+    })
+}
+
+#[test]
+fn the_tables_that_filter_ip_packets_are_listed() -> corten_net::Result<()> {
+    alone(|| {
+        assert!(nftables::tables()?.is_empty());
+        sh(
+            "nft 'add table ip a; add table ip b; add table ip6 a; add table inet c; add table netdev d'",
+        );
+        let expected = [("ip", "a"), ("ip", "b"), ("ip6", "a"), ("inet", "c")];
+        assert_eq!(
+            nftables::tables()?,
+            expected.map(|(family, name)| (family, name.to_owned()))
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn the_comment_of_a_set_element_is_found() -> corten_net::Result<()> {
     alone(|| {
         assert_eq!(nftables::comment("t", "v4", ip("10.0.0.1"))?, None);

@@ -42,7 +42,7 @@ mod upgrade;
 
 pub use acceptor::Request;
 pub use hold::{Cut, Node, hold};
-pub use opener::{OpenError, Opener, Purpose};
+pub use opener::{OpenError, Opener, Payer, Purpose};
 pub use plan::Status;
 pub use protocol::{
     Address, PROTOCOL, SERVER_HEADER, SUBRESOURCE, Server, Target, Transport, is_held,

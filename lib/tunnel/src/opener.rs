@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_base::tenants::{Account, Budget, Tenant};
+use corten_base::tenants::{Share, Shares};
 use h2::client::SendRequest;
 use http::{Request, StatusCode};
-use tokio::sync::Semaphore;
 
 use crate::keepalive;
 use crate::protocol::{self, Server, Target, Transport};
@@ -17,20 +18,22 @@ use crate::stream::{self, Cause, Stream};
 /// The number of connections through one tunnel to the node agent itself, for logs, exec, attach, port-forward and
 /// metrics.
 ///
-/// Beyond this limit, further such requests for that node fail on that API server.
-const AGENT_STREAMS_MAX: usize = 1_024;
+/// Beyond this limit, further such requests for that node fail on that API server. From 80 % of it on, so do those of
+/// the namespaces that have most.
+const AGENT_STREAMS_MAX: u64 = 1_024;
 /// The number of connections through one tunnel for the `proxy` subresources of pods, Services and the node.
 ///
-/// Beyond this limit, further such requests for that node fail with 503 on that API server.
-const PROXY_STREAMS_MAX: usize = 256;
+/// Beyond this limit, further such requests for that node fail with 503 on that API server. From 80 % of it on, so do
+/// those of the namespaces that have most.
+const PROXY_STREAMS_MAX: u64 = 256;
 /// The number of connections through one tunnel to admission and conversion webhooks.
 ///
 /// Beyond this limit, the API server tries another pod of the webhook, or the call fails.
-const WEBHOOK_STREAMS_MAX: usize = 256;
+const WEBHOOK_STREAMS_MAX: u64 = 256;
 /// The number of connections through one tunnel to aggregated API servers. Each watch holds one.
 ///
 /// Beyond this limit, the API server tries another pod of the aggregated server, or the request fails with 503.
-const AGGREGATION_STREAMS_MAX: usize = 512;
+const AGGREGATION_STREAMS_MAX: u64 = 512;
 /// The largest size in bytes of the headers of a node's answer.
 const HEADER_BYTES_MAX: u32 = 8 << 10;
 
@@ -49,12 +52,43 @@ pub enum Purpose {
 }
 
 /// The limit of each purpose, in the order of the variants.
-const LIMITS: [usize; 4] = [
+const LIMITS: [u64; 4] = [
     AGENT_STREAMS_MAX,
     PROXY_STREAMS_MAX,
     WEBHOOK_STREAMS_MAX,
     AGGREGATION_STREAMS_MAX,
 ];
+
+/// The tenant to which a stream is charged.
+#[derive(Clone, Debug)]
+pub struct Payer {
+    /// The tenant of the request that needs the stream.
+    pub tenant: Tenant,
+    /// The API server's memory budget.
+    pub budget: Arc<Budget>,
+}
+
+/// The window of one stream, charged to a tenant's memory until this is dropped. The whole window is charged from the
+/// start, because the node may fill it at any time.
+struct Window(Arc<Account>);
+
+impl Window {
+    fn charge(payer: &Payer) -> Result<Self, OpenError> {
+        let account = payer.budget.ledger().account(&payer.tenant);
+        let shortage = payer.budget.shortage();
+        if shortage.is_some_and(|shortage| account.held_bytes() > shortage.share) {
+            return Err(OpenError::ShortOfMemory(payer.tenant.clone()));
+        }
+        account.hold(protocol::STREAM_WINDOW.into());
+        Ok(Self(account))
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.0.release(protocol::STREAM_WINDOW.into());
+    }
+}
 
 /// Why no stream was opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,6 +99,14 @@ pub enum OpenError {
     /// The limit of streams for the purpose is reached.
     #[error("too many connections are open through the node's tunnel")]
     Full,
+    /// The streams for the purpose are scarce, and the tenant has its share of them.
+    #[error(
+        "too many connections are open through the node's tunnel, and {0} has its share of them"
+    )]
+    OverShare(Tenant),
+    /// The API server's memory is scarce, and the tenant has its share of it.
+    #[error("the API server is short of memory, and {0} holds more than its share")]
+    ShortOfMemory(Tenant),
     /// The target is not one that the node offers.
     #[error("the node agent does not forward to it: {0}")]
     Refused(String),
@@ -77,7 +119,7 @@ pub enum OpenError {
 #[derive(Clone)]
 pub struct Opener {
     requests: SendRequest<Bytes>,
-    slots: [Arc<Semaphore>; LIMITS.len()],
+    slots: [Shares; LIMITS.len()],
     cause: Cause,
 }
 
@@ -105,7 +147,7 @@ impl Opener {
         let pings = connection.ping_pong().expect("nobody else has taken it");
         let opener = Self {
             requests,
-            slots: LIMITS.map(|limit| Arc::new(Semaphore::new(limit))),
+            slots: LIMITS.map(Shares::new),
             cause: Cause::default(),
         };
         let cause = Arc::clone(&opener.cause);
@@ -123,10 +165,15 @@ impl Opener {
         Ok((opener, running))
     }
 
-    /// Asks the node for a connection to `target`, and waits for its answer. The caller must limit the time.
-    pub async fn open(&self, target: &Target, purpose: Purpose) -> Result<Stream, OpenError> {
-        let slot = Arc::clone(&self.slots[purpose as usize]).try_acquire_owned();
-        let slot = slot.map_err(|_| OpenError::Full)?;
+    /// Asks the node for a connection to `target`, and waits for its answer. The caller must limit the time. A stream
+    /// without a `payer` is the cluster's own.
+    pub async fn open(
+        &self,
+        target: &Target,
+        purpose: Purpose,
+        payer: Option<&Payer>,
+    ) -> Result<Stream, OpenError> {
+        let slot = self.take_slot(purpose, payer)?;
         let path = protocol::CONNECT_PATH;
         let request = Request::post(format!("http://node{path}?{}", target.to_query()));
         let (response, sender) = self.send(request, false)?;
@@ -157,12 +204,22 @@ impl Opener {
 
     /// The number of streams that are open or opening.
     pub fn streams(&self) -> usize {
-        let free: usize = self
-            .slots
-            .iter()
-            .map(|slots| slots.available_permits())
-            .sum();
-        LIMITS.iter().sum::<usize>() - free
+        self.slots.iter().map(Shares::used).sum::<u64>() as usize
+    }
+
+    fn take_slot(
+        &self,
+        purpose: Purpose,
+        payer: Option<&Payer>,
+    ) -> Result<(Share, Option<Window>), OpenError> {
+        let slots = &self.slots[purpose as usize];
+        let Some(payer) = payer else {
+            let share = slots.take(&Tenant::CLUSTER, 1).ok_or(OpenError::Full)?;
+            return Ok((share, None));
+        };
+        let share = slots.take(&payer.tenant, 1);
+        let share = share.ok_or_else(|| OpenError::OverShare(payer.tenant.clone()))?;
+        Ok((share, Some(Window::charge(payer)?)))
     }
 
     fn send(

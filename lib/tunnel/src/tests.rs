@@ -1,9 +1,11 @@
 //! Tests of the two ends of a tunnel against each other, over a connection in memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tenants::{Budget, Ledger, Tenant};
 use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -12,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::acceptor::{self, Ended, Message};
 use crate::protocol::STREAM_WINDOW;
-use crate::{OpenError, Opener, Purpose, Request, Stream, Target};
+use crate::{OpenError, Opener, Payer, Purpose, Request, Stream, Target};
 
 /// Both ends of a tunnel, with a network between them.
 struct Tunnel {
@@ -62,8 +64,31 @@ impl Tunnel {
     /// Opens a stream, and returns the API server's end and the node's end of it.
     async fn pair(&mut self, purpose: Purpose) -> (Stream, Stream) {
         let accepting = async { self.requests.recv().await.unwrap().accept().unwrap() };
-        let (near, far) = tokio::join!(self.opener.open(&Target::Agent, purpose), accepting);
+        let (near, far) = tokio::join!(self.opener.open(&Target::Agent, purpose, None), accepting);
         (near.unwrap(), far)
+    }
+
+    /// Opens streams for `proxy` requests of `namespace` until one is refused. Returns them, and the refusal.
+    async fn take_all(
+        &mut self,
+        namespace: &str,
+        budget: &Arc<Budget>,
+    ) -> (Vec<(Stream, Stream)>, OpenError) {
+        let payer = Payer {
+            tenant: Tenant::of(namespace),
+            budget: Arc::clone(budget),
+        };
+        let mut open = Vec::new();
+        loop {
+            let accepting = async { self.requests.recv().await.unwrap().accept().unwrap() };
+            let opening = self
+                .opener
+                .open(&Target::Agent, Purpose::Proxy, Some(&payer));
+            match tokio::try_join!(opening, accepting.map(Ok)) {
+                Ok(pair) => open.push(pair),
+                Err(refusal) => return (open, refusal),
+            }
+        }
     }
 }
 
@@ -121,13 +146,16 @@ async fn a_purpose_at_its_limit_leaves_the_others_alone_and_streams_do_not_leak(
     for _ in 0..256 {
         open.push(tunnel.pair(Purpose::Proxy).await);
     }
-    let refused = tunnel.opener.open(&Target::Agent, Purpose::Proxy).await;
+    let refused = tunnel
+        .opener
+        .open(&Target::Agent, Purpose::Proxy, None)
+        .await;
     assert_eq!(refused.err(), Some(OpenError::Full));
     exchange(tunnel.pair(Purpose::Webhook).await, 10).await;
     drop(open);
     for _ in 0..1500 {
         // One stream is abandoned before the node answers, and one while the node sends.
-        let abandoned = tunnel.opener.open(&Target::Agent, Purpose::Agent);
+        let abandoned = tunnel.opener.open(&Target::Agent, Purpose::Agent, None);
         assert!(abandoned.now_or_never().is_none());
         sleep(Duration::from_millis(1)).await;
         drop(tunnel.requests.try_recv());
@@ -218,7 +246,10 @@ async fn a_retired_tunnel_finishes_its_streams_and_takes_no_new_ones() {
     let pair = tunnel.pair(Purpose::Webhook).await;
     tunnel.retire.trigger();
     sleep(Duration::from_secs(600)).await;
-    let late = tunnel.opener.open(&Target::Agent, Purpose::Agent).await;
+    let late = tunnel
+        .opener
+        .open(&Target::Agent, Purpose::Agent, None)
+        .await;
     assert!(matches!(late, Err(OpenError::Closed(_))));
     exchange(pair, 1_000_000).await;
     tunnel.node_end.await.unwrap();
@@ -237,7 +268,34 @@ async fn the_node_gets_the_target_and_its_refusal_is_made_printable() {
         assert_eq!(request.target, target);
         request.refuse("100% n\u{f6}\u{1b}[2J");
     };
-    let (opened, ()) = tokio::join!(tunnel.opener.open(&target, Purpose::Proxy), refusing);
+    let (opened, ()) = tokio::join!(tunnel.opener.open(&target, Purpose::Proxy, None), refusing);
     let expected = OpenError::Refused("100% n\u{f6}[2J".to_owned());
     assert_eq!(opened.err(), Some(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_cannot_use_up_the_streams_and_pays_for_their_windows() {
+    let mut tunnel = Tunnel::start().await;
+    let budget = Arc::new(Budget::new(Ledger::default(), Some(u64::MAX)));
+    let (careless, refusal) = tunnel.take_all("careless", &budget).await;
+    assert_eq!(refusal, OpenError::OverShare(Tenant::of("careless")));
+    let account = budget.ledger().account(&Tenant::of("careless"));
+    assert_eq!(account.held_bytes(), 204 * u64::from(STREAM_WINDOW));
+    let (mut quiet, _) = tunnel.take_all("quiet", &budget).await;
+    exchange(quiet.pop().unwrap(), 10).await;
+    drop(careless);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(account.held_bytes(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn while_memory_is_short_only_a_tenant_below_its_share_gets_streams() {
+    let mut tunnel = Tunnel::start().await;
+    let budget = Arc::new(Budget::new(Ledger::default(), Some(1 << 30)));
+    let account = budget.ledger().account(&Tenant::of("careless"));
+    account.hold(900 << 20);
+    let (open, refusal) = tunnel.take_all("careless", &budget).await;
+    assert_eq!(refusal, OpenError::ShortOfMemory(Tenant::of("careless")));
+    assert!(open.is_empty());
+    assert!(!tunnel.take_all("quiet", &budget).await.0.is_empty());
 }

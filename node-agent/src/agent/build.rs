@@ -190,6 +190,10 @@ fn serve_shutdown(
 
 /// Binds the agent's HTTPS server, builds its admin server, and serves the pod resources and CRI sockets. Also samples
 /// resource usage for those servers until `stop`.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a reading of usage covers all pods of the node"
+)]
 async fn servers(
     config: &Config,
     client: &Client,

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_base::tenants::FairPermit;
 use futures::StreamExt;
 use oci_spec::distribution::Reference;
 use reqwest::Url;
-use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::DropGuard;
 
@@ -66,7 +67,7 @@ struct Pull<'a> {
 /// A guard through which one attempt of an image pull holds the pull's permit under the limit on concurrent pulls. The
 /// attempt's blocking tasks each keep a clone, so that neither the next attempt nor another pull gets the permit before
 /// those tasks have ended.
-type Slot = Arc<OwnedMutexGuard<OwnedSemaphorePermit>>;
+type Slot = Arc<OwnedMutexGuard<FairPermit>>;
 
 /// An unpacked layer that waits to be added to its image's stack by the next blocking task. If the pull ends first, the
 /// layer's files are deleted on the blocking pool.
@@ -80,12 +81,13 @@ enum Resolved {
 }
 
 /// Pulls an image, trying each login in turn and then none. The error is that of the attempt that got furthest.
+#[expect(clippy::disallowed_methods, reason = "the permits belong to one pull")]
 pub(super) async fn pull(
     store: &Arc<Store>,
     reference: &Reference,
     hosts: &[Host],
     logins: Vec<Login>,
-    permit: OwnedSemaphorePermit,
+    permit: FairPermit,
 ) -> Result<ImageRecord, PullError> {
     let permit = Arc::new(Mutex::new(permit));
     let mut errors = Vec::new();
@@ -429,19 +431,23 @@ fn unpack_verified(
 
 #[cfg(test)]
 mod tests {
+    use corten_base::tenants::{FairSemaphore, Tenant};
+    use futures::FutureExt as _;
+
     use super::*;
 
     #[tokio::test]
     async fn a_pull_keeps_its_slot_until_its_blocking_tasks_have_ended() {
-        let slots = Arc::new(Semaphore::new(1));
-        let permit = Arc::clone(&slots).try_acquire_owned().unwrap();
+        let slots = FairSemaphore::new(1, 1);
+        let try_acquire = || slots.acquire(&Tenant::CLUSTER, 1).now_or_never();
+        let permit = try_acquire().unwrap();
         let slot = Arc::new(Arc::new(Mutex::new(permit)).lock_owned().await);
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
         let task = spawn_in(&slot, move || ended.blocking_recv());
         drop(slot);
-        assert_eq!(slots.available_permits(), 0);
+        assert!(try_acquire().is_none());
         end.send(()).unwrap();
         task.await.unwrap().unwrap();
-        assert_eq!(slots.available_permits(), 1);
+        assert!(try_acquire().is_some());
     }
 }

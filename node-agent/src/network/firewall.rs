@@ -191,11 +191,11 @@ fn has_legacy_table(family: Family) -> bool {
 
 async fn chains() -> Result<Vec<Chain>, CommandError> {
     let mut chains = Vec::new();
-    for line in run("nft", &["list", "tables"], "").await?.lines() {
-        let [_, family @ ("ip" | "ip6" | "inet"), name] = line.split(' ').collect::<Vec<_>>()[..]
-        else {
-            continue;
-        };
+    let tables = corten_net::nftables::tables().map_err(|error| CommandError::Run {
+        program: "nft".to_owned(),
+        source: error.into(),
+    })?;
+    for (family, name) in tables {
         if name.starts_with("corten") {
             continue;
         }
@@ -203,7 +203,7 @@ async fn chains() -> Result<Vec<Chain>, CommandError> {
         // contain something that the installed version of nft cannot print.
         let listed = run(
             "nft",
-            &["--json", "--terse", "list", "table", family, name],
+            &["--json", "--terse", "list", "table", family, &name],
             "",
         )
         .await

@@ -2,10 +2,9 @@
 //! after a crash half-way.
 
 use std::io;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
-use corten_net::link::Mac;
+use corten_api::rules::ip::mac_of;
 use corten_net::route::NextHop;
 use corten_net::{address, link, namespace, route};
 use ipnet::IpNet;
@@ -33,16 +32,6 @@ pub(super) fn veth_name(sandbox: &str) -> String {
     format!("ve{}", hex::encode(&digest[..6]))
 }
 
-/// A locally administered MAC address that other hosts can compute from the IP address.
-pub(super) fn mac(ip: IpAddr) -> Mac {
-    let mut mac = [0x02, 0xc0, 0, 0, 0, 0];
-    match ip {
-        IpAddr::V4(ip) => mac[2..].copy_from_slice(&ip.octets()),
-        IpAddr::V6(ip) => mac[1..].copy_from_slice(&Sha256::digest(ip.octets())[..5]),
-    }
-    mac
-}
-
 /// Creates the pod bridge if it is missing, and gives it the gateway address of each pod CIDR. With `renumber`, the
 /// bridge's existing addresses are removed first, which interrupts traffic.
 pub(super) fn ensure_bridge(
@@ -56,7 +45,7 @@ pub(super) fn ensure_bridge(
     {
         // The bridge gets a fixed MAC address. Otherwise it would take the MAC address of one of its ports, and change
         // it as pods come and go.
-        link::add_bridge(name, mac(gateway_of(*primary)))?;
+        link::add_bridge(name, mac_of(gateway_of(*primary)))?;
     }
     sysctl::ignore_router_advertisements(name);
     link::set_up(name, Some(mtu))?;

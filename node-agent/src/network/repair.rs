@@ -131,7 +131,7 @@ impl Repair {
 
     fn passes(&self, state: &mut State, cidr: IpNet) -> bool {
         let config = &self.network.config;
-        let mac = links::mac(cidr.network());
+        let mac = corten_api::rules::ip::mac_of(cidr.network());
         // If the probe fails, it is attached to the bridge again and retried, because the bridge may have been
         // recreated.
         let ask = |probe: &Probe| match probe.passes(cidr, mac) {

@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::ip::mac_of;
 use corten_api::rules::ip::{Family, PerFamily, is_routable, pod_cidrs};
 use corten_api::rules::wireguard::{ANNOTATION, ROTATE_ANNOTATION};
 use corten_base::backoff::Backoff;
@@ -32,7 +33,6 @@ use k8s_openapi::api::core::v1::Node;
 
 use self::claims::{Claim, Claims, within};
 use super::encryption::{self, Encryption, Path};
-use super::links::mac;
 use super::{netlink, repair, sysctl};
 use crate::config::Overlay;
 
@@ -278,7 +278,7 @@ impl RouteReconciler {
             *count -= 1;
             if *count == 0 {
                 applied.hosts.remove(&host);
-                result = result.and(neighbor::delete_fdb(&self.vxlan, mac(host), host));
+                result = result.and(neighbor::delete_fdb(&self.vxlan, mac_of(host), host));
             }
         }
         result
@@ -326,7 +326,7 @@ impl RouteReconciler {
             *vxlan_made = true;
         }
         let name = &self.vxlan;
-        let mac = mac(peer.host);
+        let mac = mac_of(peer.host);
         let gateway = peer.pods.network();
         neighbor::replace_fdb(name, mac, peer.host)?;
         neighbor::replace(name, gateway, mac)?;
@@ -337,13 +337,13 @@ impl RouteReconciler {
         let name = &self.vxlan;
         let local = self.hosts.primary();
         // The MAC address tells whether the tunnel was made for the host's present address.
-        if link::mac(name)? != Some(mac(local)) {
+        if link::mac(name)? != Some(mac_of(local)) {
             link::delete(name)?;
             let vxlan = Vxlan {
                 id: VXLAN_ID,
                 local,
                 port: VXLAN_PORT,
-                mac: mac(local),
+                mac: mac_of(local),
             };
             link::add_vxlan(name, vxlan)?;
         }

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tenants::Share;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
@@ -16,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
+use super::allowance::{Allowance, CHUNK_BYTES, STREAM_BYTES};
 use super::query::Query;
 use super::route::{Body, HttpError};
 use super::spdy::connection::{Connection, IncomingStream, StreamWriter};
@@ -41,12 +43,12 @@ const WEBSOCKET_PROTOCOLS: &[&str] = &[
 /// The maximum number of port-forward SPDY streams on one connection that wait for the other stream of their `data` and
 /// `error` pair.
 const UNPAIRED_STREAMS_MAX: usize = 256;
-const CHUNK_BYTES: usize = 32 * 1024;
 
 pub(super) fn serve(
     mut request: Request<Incoming>,
     query: &Query,
     pod: PodView,
+    allowance: Allowance,
 ) -> Result<Response<Body>, HttpError> {
     let bad = |message: &str| HttpError(StatusCode::BAD_REQUEST, message.to_owned());
     let refused = |ours: &[&str]| {
@@ -71,7 +73,8 @@ pub(super) fn serve(
                 Transport::Tunnel
             } else {
                 let ports = channels::ports(query)?;
-                Transport::Channels(Framing::of(protocol), ports)
+                let share = allowance.reserve(2 * STREAM_BYTES * ports.len() as u64)?;
+                Transport::Channels(Framing::of(protocol), ports, share)
             };
             (way, websocket_response(headers, protocol)?)
         }
@@ -82,7 +85,7 @@ pub(super) fn serve(
     let upgrade = hyper::upgrade::on(&mut request);
     spawn("port-forward", TaskKind::Connection, async move {
         match upgrade.await {
-            Ok(upgraded) => carry(upgraded, way, PodPorts::of(pod)).await,
+            Ok(upgraded) => carry(upgraded, way, PodPorts::of(pod), allowance).await,
             Err(error) => tracing::debug!(%error, "the client left before the upgrade"),
         }
     });
@@ -94,26 +97,31 @@ enum Transport {
     Spdy,
     /// SPDY within a WebSocket.
     Tunnel,
-    /// WebSocket channels, with their message framing and the pod's ports to forward.
-    Channels(Framing, Vec<u16>),
+    /// WebSocket channels, with their message framing, the pod's ports to forward, and the charge for their buffers.
+    Channels(Framing, Vec<u16>, Share),
 }
 
-async fn carry(upgraded: Upgraded, way: Transport, pod: PodPorts) {
+async fn carry(upgraded: Upgraded, way: Transport, pod: PodPorts, allowance: Allowance) {
     match way {
-        Transport::Spdy => forward(TokioIo::new(upgraded), pod).await,
+        Transport::Spdy => forward(TokioIo::new(upgraded), pod, allowance).await,
         Transport::Tunnel => {
-            let (stream, pump) = websocket::tunnel(websocket::accept(upgraded).await);
-            tokio::join!(forward(stream, pod), pump);
+            let socket = websocket::accept(upgraded, allowance.clone()).await;
+            let (stream, pump) = websocket::tunnel(socket);
+            tokio::join!(forward(stream, pod, allowance), pump);
         }
-        Transport::Channels(framing, ports) => {
-            let socket = websocket::accept(upgraded).await;
+        Transport::Channels(framing, ports, _share) => {
+            let socket = websocket::accept(upgraded, allowance).await;
             channels::forward(socket, framing, &ports, &pod).await;
         }
     }
 }
 
-async fn forward(io: impl AsyncRead + AsyncWrite + Send + 'static, pod: PodPorts) {
-    let mut connection = Connection::start(io);
+async fn forward(
+    io: impl AsyncRead + AsyncWrite + Send + 'static,
+    pod: PodPorts,
+    allowance: Allowance,
+) {
+    let mut connection = Connection::start(io, allowance);
     let mut halves: HashMap<String, IncomingStream> = HashMap::new();
     while let Some(stream) = connection.accept().await {
         let id = stream.header("requestid").unwrap_or_default().to_owned();

@@ -8,13 +8,12 @@ use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
+use super::allowance::CHUNK_BYTES;
 use crate::traits::{StreamExit, StreamSession, TerminalSize};
 
 /// The number of chunks that an exec or attach session queues in each direction. When a queue is full, the sender waits
 /// for the slow side.
 pub(super) const BACKLOG: usize = 16;
-/// The most that is read from a process's stdout or stderr at once.
-const CHUNK_BYTES: usize = 32 * 1024;
 
 /// Time for the process to read the input that a client sent just before disconnecting.
 pub(super) const LAST_INPUT: Duration = Duration::from_secs(1);
@@ -100,6 +99,17 @@ pub(super) async fn run(session: StreamSession, remote: Remote) {
         // stdin.
         let _ = tokio::time::timeout(LAST_INPUT, feed).await;
     }
+}
+
+/// Queues a client's message in small chunks, and returns false if the queue is closed. The chunks are copies, because a
+/// slice would keep the whole message in memory.
+pub(super) async fn queue(to: &mpsc::Sender<Bytes>, message: &[u8]) -> bool {
+    for chunk in message.chunks(CHUNK_BYTES) {
+        if to.send(Bytes::copy_from_slice(chunk)).await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 async fn pump(

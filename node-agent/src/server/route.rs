@@ -6,12 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corten_base::admin::AdminServer;
 use corten_base::limit::Permit;
+use corten_base::tenants::Shares;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 
 use super::access::{AccessError, PodAccess};
+use super::allowance::{Allowance, OverShare};
 use super::query::{Query, QueryError, decode};
 use super::scrapers::{self, Peer, Scrapers};
 use super::{cadvisor, logs, observations, port_forward, stats, upgrade};
@@ -30,6 +32,8 @@ pub(super) struct Router {
     pub(super) allowed: bool,
     pub(super) scrapers: Option<Arc<Scrapers>>,
     pub(super) peer: Arc<Peer>,
+    /// The memory for exec, attach and port-forward sessions, in bytes.
+    pub(super) session_memory: Shares,
 }
 
 /// An error response: status code and message.
@@ -52,6 +56,12 @@ impl From<AccessError> for HttpError {
 impl From<QueryError> for HttpError {
     fn from(error: QueryError) -> Self {
         Self(StatusCode::BAD_REQUEST, error.to_string())
+    }
+}
+
+impl From<OverShare> for HttpError {
+    fn from(error: OverShare) -> Self {
+        Self(StatusCode::TOO_MANY_REQUESTS, error.to_string())
     }
 }
 
@@ -134,7 +144,7 @@ impl Router {
                 let wanted = streams(&query);
                 let id = running(&container)?;
                 let session = self.access.exec(&id, &command, &wanted);
-                upgrade::remote(request, &wanted, session).await
+                upgrade::remote(request, &wanted, session, self.charge(namespace)?).await
             }
             ["attach", namespace, pod, container] | ["attach", namespace, pod, _, container] => {
                 let (_, container) = self.find(namespace, pod, container)?;
@@ -144,11 +154,11 @@ impl Router {
                 };
                 let id = running(&container)?;
                 let session = self.access.attach(&id, &wanted);
-                upgrade::remote(request, &wanted, session).await
+                upgrade::remote(request, &wanted, session, self.charge(namespace)?).await
             }
             ["portForward", namespace, pod] | ["portForward", namespace, pod, _] => {
                 let view = self.pod(namespace, pod)?;
-                port_forward::serve(request, &query, view)
+                port_forward::serve(request, &query, view, self.charge(namespace)?)
             }
             ["metrics"] | ["metrics", "slis"] => {
                 let response = self.admin.respond(&request).unwrap_or_default();
@@ -201,6 +211,10 @@ impl Router {
             }
             _ => Err(missing()),
         }
+    }
+
+    fn charge(&self, namespace: &str) -> Result<Allowance, OverShare> {
+        Allowance::new(&self.session_memory, namespace)
     }
 
     fn pod(&self, namespace: &str, name: &str) -> Result<PodView, HttpError> {

@@ -126,6 +126,7 @@ struct Fixture {
     authority: Authority,
     addr: SocketAddr,
     shutdown: Shutdown,
+    session_memory: Shares,
     typed: Mutex<mpsc::Receiver<String>>,
 }
 
@@ -171,12 +172,14 @@ async fn start(log: &str) -> Fixture {
         .expect("bind");
     let addr = server.local_addr().expect("addr");
     let shutdown = Shutdown::new();
+    let session_memory = server.session_memory.clone();
     spawn("server", TaskKind::Background, server.run(shutdown.clone()));
     Fixture {
         dir,
         authority,
         addr,
         shutdown,
+        session_memory,
         typed: Mutex::new(typed_receiver),
     }
 }

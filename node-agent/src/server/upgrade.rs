@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::access::AccessError;
+use super::allowance::Allowance;
 use super::route::{Body, HttpError, full};
 use super::{spdy, websocket};
 use crate::traits::{StreamRequest, StreamSession};
@@ -83,6 +84,7 @@ pub(super) async fn remote(
     mut request: Request<Incoming>,
     streams: &StreamRequest,
     session: impl Future<Output = Result<StreamSession, AccessError>>,
+    allowance: Allowance,
 ) -> Result<Response<Body>, HttpError> {
     let bad = |message: &str| HttpError(StatusCode::BAD_REQUEST, message.to_owned());
     let kind = wanted(request.headers())
@@ -119,17 +121,12 @@ pub(super) async fn remote(
             Ok(upgraded) => match kind {
                 UpgradeKind::WebSocket => {
                     let framing = websocket::Framing::of(protocol);
-                    websocket::remote(
-                        websocket::accept(upgraded).await,
-                        framing,
-                        &streams,
-                        session,
-                    )
-                    .await
+                    let socket = websocket::accept(upgraded, allowance).await;
+                    websocket::remote(socket, framing, &streams, session).await
                 }
                 UpgradeKind::Spdy => {
-                    spdy::command::remote(hyper_util::rt::TokioIo::new(upgraded), &streams, session)
-                        .await
+                    let io = hyper_util::rt::TokioIo::new(upgraded);
+                    spdy::command::remote(io, &streams, session, allowance).await
                 }
             },
             Err(error) => tracing::debug!(%error, "the client left before the upgrade"),

@@ -2,6 +2,10 @@
 //! also close a channel. The base64 protocols use a digit for the channel and base64 text for the data. The unversioned
 //! protocols report the command's exit only if it failed, as plain text. Port forwarding uses the same framing.
 
+mod metered;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -11,7 +15,6 @@ use corten_base::linger;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
@@ -19,10 +22,12 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
+use self::metered::Metered;
+use super::allowance::{Allowance, CHUNK_BYTES};
 use super::remote::{self, BACKLOG, Output, Remote, terminal_size};
 use crate::traits::{StreamRequest, StreamSession, TerminalSize};
 
-pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
+pub(super) type Socket = WebSocketStream<Metered>;
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -36,6 +41,31 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 /// How long a WebSocket may go without output before a ping is sent. Proxies and load balancers cut idle connections
 /// after a minute or more.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// The size of the header of a client's control frame.
+const CONTROL_HEADER_BYTES: u64 = 6;
+
+/// The read half of a WebSocket.
+pub(super) struct Source {
+    messages: SplitStream<Socket>,
+    /// The bytes that the connection has read since the last whole message.
+    unfinished: Arc<AtomicU64>,
+}
+
+impl Source {
+    /// The client's next message. `None` when the connection has ended or failed. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Message> {
+        let message = self.messages.next().await?.ok()?;
+        let left = if message.is_binary() || message.is_text() {
+            0
+        } else {
+            // A control frame may come between the fragments of a message, which then still count.
+            let unfinished = self.unfinished.load(Ordering::Relaxed);
+            unfinished.saturating_sub(CONTROL_HEADER_BYTES + message.len() as u64)
+        };
+        self.unfinished.store(left, Ordering::Relaxed);
+        Some(message)
+    }
+}
 
 /// How a WebSocket channel subprotocol encodes its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +125,25 @@ impl Framing {
     }
 }
 
-pub(super) async fn accept(upgraded: Upgraded) -> Socket {
-    let config = WebSocketConfig::default().max_write_buffer_size(UNSENT_BYTES_MAX);
-    WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await
+pub(super) async fn accept(upgraded: Upgraded, allowance: Allowance) -> Socket {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(CHUNK_BYTES)
+        .max_write_buffer_size(UNSENT_BYTES_MAX);
+    let io = Metered::new(upgraded, allowance);
+    WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await
+}
+
+/// Splits a WebSocket into its write and read halves.
+pub(super) fn split(socket: Socket) -> (SplitSink<Socket, Message>, Source) {
+    let unfinished = Arc::clone(&socket.get_ref().unfinished);
+    let (sink, messages) = socket.split();
+    (
+        sink,
+        Source {
+            messages,
+            unfinished,
+        },
+    )
 }
 
 /// Relays one exec or attach session over a WebSocket until the session ends.
@@ -107,7 +153,7 @@ pub(super) async fn remote(
     streams: &StreamRequest,
     session: StreamSession,
 ) {
-    let (mut sink, mut source) = socket.split();
+    let (mut sink, mut source) = split(socket);
     // Clients take an empty message on the lowest output channel as the sign that the session is established.
     let lowest = match (streams.stdout, streams.stderr) {
         (true, _) => STDOUT,
@@ -148,7 +194,7 @@ pub(super) async fn remote(
 
 /// Demultiplexes the client's messages until it disconnects.
 async fn read(
-    source: &mut SplitStream<Socket>,
+    source: &mut Source,
     framing: Framing,
     stdin: mpsc::Sender<Bytes>,
     resize: mpsc::Sender<TerminalSize>,
@@ -156,14 +202,14 @@ async fn read(
     let mut stdin = Some(stdin);
     // The loop ends when the connection ends or fails. It also ends after a WebSocket Close frame from the client, once
     // that frame has been acknowledged.
-    while let Some(Ok(message)) = source.next().await {
+    while let Some(message) = source.next().await {
         let Some((channel, data)) = framing.read(message) else {
             continue;
         };
         match channel {
             STDIN => {
                 if let Some(sender) = &stdin
-                    && sender.send(data).await.is_err()
+                    && !remote::queue(sender, &data).await
                 {
                     stdin = None;
                 }
@@ -211,11 +257,23 @@ fn normal_close() -> Message {
     }))
 }
 
-/// Closes the underlying connection gracefully, so that the last messages are not lost.
-pub(super) async fn close(sink: SplitSink<Socket, Message>, source: SplitStream<Socket>) {
-    if let Ok(socket) = sink.reunite(source) {
-        linger::close(socket.into_inner()).await;
+/// Closes the underlying connection gracefully, so that the last messages are not lost. A client whose message was too
+/// large for its namespace's share is told so.
+pub(super) async fn close(sink: SplitSink<Socket, Message>, source: Source) {
+    let Ok(mut socket) = sink.reunite(source.messages) else {
+        return;
+    };
+    if let Some(refusal) = socket.get_mut().refusal.take() {
+        tracing::warn!(%refusal, "ended a session because of a large WebSocket message");
+        let farewell = socket.send(Message::Close(Some(CloseFrame {
+            code: CloseCode::Size,
+            reason: "the message exceeds the namespace's share of the node agent's memory".into(),
+        })));
+        // The time limit is for a client that does not read.
+        drop(tokio::time::timeout(linger::LINGER, farewell).await);
     }
+    let (io, _allowance) = socket.into_inner().into_parts();
+    linger::close(io).await;
 }
 
 /// The buffer size for each direction of a SPDY connection that is tunneled through a WebSocket.
@@ -226,10 +284,10 @@ const TUNNEL_BYTES: usize = 64 * 1024;
 pub(super) fn tunnel(socket: Socket) -> (DuplexStream, impl Future<Output = ()>) {
     let (ours, theirs) = tokio::io::duplex(TUNNEL_BYTES);
     let pump = async move {
-        let (mut sink, mut source) = socket.split();
+        let (mut sink, mut source) = split(socket);
         let (mut read, mut write) = tokio::io::split(theirs);
         let inward = async {
-            while let Some(Ok(message)) = source.next().await {
+            while let Some(message) = source.next().await {
                 if let Message::Binary(data) = message
                     && write.write_all(&data).await.is_err()
                 {

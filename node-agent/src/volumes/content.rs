@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use corten_api::messages::references::MissingVolumeKey;
 use corten_api::quote::quote;
+use corten_base::tenants::FairPermit;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, Container, DownwardAPIVolumeFile, KeyToPath, SecretProjection, Volume,
@@ -37,7 +38,7 @@ pub(super) const PAGE_BYTES: usize = 4096;
 const DIRECTORY_BYTES: usize = 1024;
 
 /// The files of one volume.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Payload {
     pub(super) files: BTreeMap<String, File>,
     /// Whether the volume has secret content, which must never be written to a disk.
@@ -47,6 +48,32 @@ pub(super) struct Payload {
     pub(super) bytes: usize,
     /// The size of the pod's other volumes in bytes, which counts towards the same limit as this volume.
     bytes_elsewhere: usize,
+    /// The size in bytes that the files may have in this turn.
+    bytes_granted: usize,
+    _turn: Option<FairPermit>,
+}
+
+impl Payload {
+    /// Creates an empty payload that keeps `turn`, and may grow to `bytes_granted`.
+    pub(super) fn within(
+        bytes_granted: usize,
+        turn: Option<FairPermit>,
+        bytes_elsewhere: usize,
+    ) -> Self {
+        Self {
+            files: BTreeMap::new(),
+            sensitive: false,
+            bytes: 0,
+            bytes_elsewhere,
+            bytes_granted,
+            _turn: turn,
+        }
+    }
+
+    /// Whether the files have outgrown their turn, but not the limit of their pod.
+    pub(super) fn needs_larger_turn(&self) -> bool {
+        self.bytes > self.bytes_granted && self.bytes + self.bytes_elsewhere <= POD_BYTES_MAX
+    }
 }
 
 pub(super) struct Reader<'a> {
@@ -60,20 +87,20 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads the files of a configMap, secret, downwardAPI or projected volume. Returns `None` for any other kind of
-    /// volume.
-    pub(super) async fn read(&self, volume: &Volume) -> Result<Option<Payload>, SetupError> {
-        let mut payload = Payload {
-            bytes_elsewhere: self.bytes_elsewhere,
-            ..Payload::default()
-        };
+    /// Reads the files of a configMap, secret, downwardAPI or projected volume into `payload`. Returns false for any
+    /// other kind of volume.
+    pub(super) async fn read(
+        &self,
+        volume: &Volume,
+        payload: &mut Payload,
+    ) -> Result<bool, SetupError> {
         if let Some(map) = &volume.config_map {
             let projection = ConfigMapProjection {
                 items: map.items.clone(),
                 name: map.name.clone(),
                 optional: map.optional,
             };
-            self.config_map(&projection, map.default_mode, &mut payload)
+            self.config_map(&projection, map.default_mode, payload)
                 .await?;
         } else if let Some(secret) = &volume.secret {
             let projection = SecretProjection {
@@ -81,13 +108,13 @@ impl Reader<'_> {
                 name: secret.secret_name.clone().unwrap_or_default(),
                 optional: secret.optional,
             };
-            self.secret(&projection, secret.default_mode, &mut payload)
+            self.secret(&projection, secret.default_mode, payload)
                 .await?;
         } else if let Some(downward) = &volume.downward_api {
             self.downward(
                 downward.items.iter().flatten(),
                 downward.default_mode,
-                &mut payload,
+                payload,
             )?;
         } else if let Some(projected) = &volume.projected {
             for (index, source) in projected.sources.iter().flatten().enumerate() {
@@ -95,14 +122,14 @@ impl Reader<'_> {
                     (&volume.name, index),
                     source,
                     projected.default_mode,
-                    &mut payload,
+                    payload,
                 )
                 .await?;
             }
         } else {
-            return Ok(None);
+            return Ok(false);
         }
-        Ok(Some(payload))
+        Ok(true)
     }
 
     async fn projection(
@@ -367,6 +394,11 @@ fn insert(
             POD_BYTES_MAX >> 20
         )));
     }
+    if payload.needs_larger_turn() {
+        return Err(SetupError::Pending(
+            "the volume needs a larger turn".to_owned(),
+        ));
+    }
     let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or_default() & 0o777;
     let file = File {
         content,
@@ -383,10 +415,7 @@ mod tests {
 
     #[test]
     fn the_files_of_a_volume_have_a_common_size_limit() {
-        let mut payload = Payload {
-            bytes_elsewhere: POD_BYTES_MAX - 2 * PAGE_BYTES,
-            ..Payload::default()
-        };
+        let mut payload = Payload::within(POD_BYTES_MAX, None, POD_BYTES_MAX - 2 * PAGE_BYTES);
         insert(&mut payload, "a", vec![0; 600], None).unwrap();
         let error = insert(&mut payload, "b", Vec::new(), None).unwrap_err();
         assert!(error.to_string().contains("larger than 64 MiB"), "{error}");
@@ -394,7 +423,7 @@ mod tests {
 
     #[test]
     fn a_full_config_map_with_thousands_of_keys_fits() {
-        let mut payload = Payload::default();
+        let mut payload = Payload::within(POD_BYTES_MAX, None, 0);
         for key in 0..8192 {
             insert(&mut payload, &format!("a/{key}"), vec![0; 128], None).unwrap();
         }
@@ -402,7 +431,7 @@ mod tests {
 
     #[test]
     fn paths_are_cleaned_and_stay_in_the_volume() {
-        let mut payload = Payload::default();
+        let mut payload = Payload::within(POD_BYTES_MAX, None, 0);
         for path in ["./app.conf", "a//b", "c/./d/"] {
             insert(&mut payload, path, Vec::new(), None).unwrap();
         }

@@ -413,6 +413,43 @@ fn volumes_in_memory_are_not_swapped_out_where_the_kernel_can_prevent_it() {
     assert_eq!(line.expect("listed").contains("noswap"), probe.is_ok());
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_large_volumes_of_a_namespace_that_has_used_up_its_turns_wait() {
+    let objects = Arc::new(Objects::default());
+    let large = "x".repeat(turns::SMALL_BYTES);
+    objects.maps.lock().extend([
+        ("small".to_owned(), map(json!({"a": "1"}))),
+        ("large".to_owned(), map(json!({"a": large}))),
+    ]);
+    let volumes = Volumes::new(objects);
+    let set_up = async |namespace: &str, name: &str| {
+        let dir = tempfile::tempdir().expect("temp dir");
+        // Each source adds a copy of the same key, so a large volume outgrows more than one turn.
+        let sources = Vec::from_iter((0..8).map(|copy| {
+            json!({"configMap": {"name": name, "items": [{"key": "a", "path": copy.to_string()}]}})
+        }));
+        let mut request = request(
+            dir.path(),
+            json!([{"name": "v", "projected": {"sources": sources}}]),
+        );
+        request.pod_ref.namespace = namespace.into();
+        request.pod_ref.uid = format!("{namespace}-{name}");
+        let setup = tokio::time::timeout(Duration::from_secs(3600), volumes.setup(&request));
+        let prepared = setup.await.ok()?.expect("setup");
+        Some(
+            std::fs::read(prepared["v"].host_path.join("7"))
+                .expect("the last file")
+                .len(),
+        )
+    };
+    let turn = volumes.turns.wait("careless", content::POD_BYTES_MAX).await;
+    assert_eq!(set_up("careless", "large").await, None);
+    assert_eq!(set_up("careless", "small").await, Some(1));
+    assert_eq!(set_up("quiet", "large").await, Some(large.len()));
+    drop(turn);
+    assert_eq!(set_up("careless", "large").await, Some(large.len()));
+}
+
 #[tokio::test]
 async fn the_volumes_of_a_pod_share_one_size_limit() {
     let dir = tempfile::tempdir().expect("temp dir");

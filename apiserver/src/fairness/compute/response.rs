@@ -13,6 +13,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 
 use super::{CURRENT, account};
+use crate::dial::Payer;
 use crate::http::request::{Body, BoxError};
 use crate::http::respond::Buffering;
 
@@ -47,6 +48,14 @@ pub(crate) fn admit_stream() -> Result<Option<Open>, Status> {
             Err(Status::too_many_requests(message, RETRY_SECONDS))
         }
     }
+}
+
+/// The tenant of the current request, to which its streams through tunnels are charged. `None` outside a request.
+pub(crate) fn payer() -> Option<Payer> {
+    Some(Payer {
+        tenant: account()?.tenant().clone(),
+        budget: CURRENT.with(|meter| Arc::clone(&meter.turns.budget)),
+    })
 }
 
 /// Makes the body of `response` keep `stream` until it ends. Without a stream, a body that is produced while it is sent

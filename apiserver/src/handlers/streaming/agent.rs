@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tenants::Tenant;
 use corten_json::Value;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 
-use crate::dial::{Dialer, Node};
+use crate::dial::{Dialer, Node, Payer};
 use crate::http::request::{Body, empty};
 
 /// The API server's client for node agents. It opens connections over mutual TLS and limits the streams per node.
@@ -38,7 +39,7 @@ impl Agents {
 
     /// Takes one of the slots that `namespace` has for requests to the agent of `node`, until the result is dropped.
     pub(crate) fn share(&self, node: &str, namespace: &str) -> Result<impl Send + use<>, Status> {
-        self.shares.take(node, namespace)
+        self.shares.take(node, &Tenant::of(namespace))
     }
 
     /// GETs `path` from the agent of `node`. Fails unless the response is 2xx and at most `limit` bytes long.
@@ -49,7 +50,7 @@ impl Agents {
         path: &str,
         limit: usize,
     ) -> Result<Bytes, Status> {
-        let Connection { mut sender, host } = self.connect(name, node, None).await?;
+        let Connection { mut sender, host } = self.connect(name, node, None, None).await?;
         let request = http::Request::get(path).header(http::header::HOST, host);
         let request = request.body(empty()).map_err(Status::internal)?;
         let response = sender
@@ -70,10 +71,12 @@ impl Agents {
         name: &str,
         node: &Value,
         resolved: Option<IpAddr>,
+        payer: Option<&Payer>,
     ) -> Result<Connection, Status> {
         let node = Node::new(name, node);
         let host = node.authority();
-        let stream = self.dialer.agent(&node, resolved).await.map_err(|error| {
+        let dialed = self.dialer.agent(&node, resolved, payer).await;
+        let stream = dialed.map_err(|error| {
             Status::internal(format!("error dialing the node agent at {host}: {error}"))
         })?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream))

@@ -28,9 +28,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::pipe::pipe;
-use super::{DROPPED, Streaming, agent};
+use super::{DROPPED, Streaming, agent, payer_of};
 use crate::access::user::Caller;
-use crate::dial::{CONNECT_TIMEOUT, Connection, Node, Purpose};
+use crate::dial::{CONNECT_TIMEOUT, Connection, Node, Payer, Purpose};
 use crate::http::request::{Body, RequestInfo, empty, full, relayed};
 use crate::objects::Resource;
 use destination::{Destination, Name};
@@ -64,10 +64,13 @@ impl Streaming {
         })?;
         let prefix = raw[..raw.len() - path_suffix.len()].to_owned();
         let path_suffix = path_suffix.to_owned();
+        let payer = payer_of(caller);
+        let payer = payer.as_ref();
         let connection = match info.resource.as_str() {
             "pods" => {
                 let pod = self.found("pods", info, &name).await?;
-                self.dial_pod(&destination::of_pod(&pod, &name)?).await?
+                self.dial_pod(&destination::of_pod(&pod, &name)?, payer)
+                    .await?
             }
             "services" => {
                 let service = self.found("services", info, &name).await?;
@@ -79,9 +82,9 @@ impl Streaming {
                     &name,
                     rand::random(),
                 );
-                self.dial_pod(&to.await?).await?
+                self.dial_pod(&to.await?, payer).await?
             }
-            "nodes" => self.node(info, &name).await?,
+            "nodes" => self.node(info, &name, payer).await?,
             _ => return Err(Status::method_not_supported()),
         };
         pass_on(connection, request, &prefix, &path_suffix).await
@@ -99,7 +102,11 @@ impl Streaming {
     }
 
     /// Connects to a pod. A simulated pod's address is not dialed, because it would lead to the host's real network.
-    async fn dial_pod(&self, to: &Destination) -> Result<agent::Connection, Status> {
+    async fn dial_pod(
+        &self,
+        to: &Destination,
+        payer: Option<&Payer>,
+    ) -> Result<agent::Connection, Status> {
         let address = to.address.ip();
         if self.simulated_nodes && simulated_node::has_address(address) {
             let message = format!("the pod at {address} is simulated, and cannot answer");
@@ -114,14 +121,19 @@ impl Streaming {
             .get(Resource::core("nodes"), "", &pod.node)
             .await?;
         let node = object.map(|object| Node::new(&pod.node, &object));
-        let connecting = self
-            .dialer
-            .pod(node.as_ref(), &pod.name, to.address, Purpose::Proxy);
+        let connecting =
+            self.dialer
+                .pod(node.as_ref(), &pod.name, to.address, Purpose::Proxy, payer);
         dial(to, connecting).await
     }
 
     /// Connects to a node for `nodes/proxy`: to its node agent, or to another port of the node if `name` has one.
-    async fn node(&self, info: &RequestInfo, name: &Name<'_>) -> Result<agent::Connection, Status> {
+    async fn node(
+        &self,
+        info: &RequestInfo,
+        name: &Name<'_>,
+        payer: Option<&Payer>,
+    ) -> Result<agent::Connection, Status> {
         let node = self.found("nodes", info, name).await?;
         self.refuse_simulated(&node)?;
         let known = Node::new(name.name, &node);
@@ -137,10 +149,10 @@ impl Streaming {
                 )
             })?;
             return agents
-                .connect(name.name, &node, Some(to.address.ip()))
+                .connect(name.name, &node, Some(to.address.ip()), payer)
                 .await;
         }
-        dial(&to, self.dialer.node_port(&known, to.address)).await
+        dial(&to, self.dialer.node_port(&known, to.address, payer)).await
     }
 }
 

@@ -79,7 +79,7 @@ impl Resolver for Caches {
             };
             let address = SocketAddr::new(ip, address.port);
             let node = self.node_of(pod, address);
-            dialer.pod(node.as_ref(), pod, address, purpose).await
+            dialer.pod(node.as_ref(), pod, address, purpose, None).await
         })
     }
 }

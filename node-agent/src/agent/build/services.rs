@@ -27,7 +27,9 @@ use crate::volumes::Volumes;
 use crate::volumes::certificates::Certificates;
 use crate::volumes::csi::Storage;
 
-/// Maximum concurrent image pulls.
+/// The number of concurrent image pulls for the pods of one namespace on one node. The node runs one more for other namespaces.
+///
+/// Beyond this limit, a pull waits for its turn.
 const PULLS: usize = 5;
 /// The maximum length of a Linux network interface name, in bytes.
 const INTERFACE_MAX: usize = 15;

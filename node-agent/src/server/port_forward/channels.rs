@@ -6,14 +6,14 @@
 //! output. The forwarding of all ports ends when the WebSocket closes.
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::{FusedFuture, FutureExt, join_all};
 use tokio::sync::mpsc;
 
 use super::{Outgoing, PodPorts, connect_and_copy};
+use crate::server::allowance::STREAM_BACKLOG;
 use crate::server::query::{Query, QueryError};
-use crate::server::remote::{BACKLOG, LAST_INPUT};
-use crate::server::websocket::{Framing, Socket, close, write};
+use crate::server::remote::{BACKLOG, LAST_INPUT, queue};
+use crate::server::websocket::{Framing, Socket, close, split, write};
 
 /// The maximum number of ports that one WebSocket can forward. Each port needs two channels, a channel's number is one
 /// byte, and 255 is reserved.
@@ -61,12 +61,12 @@ pub(super) fn ports(query: &Query) -> Result<Vec<u16>, QueryError> {
 /// Forwards data between the WebSocket's channels and the pod's `ports`, until all connections have ended or the client
 /// disconnects.
 pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], pod: &PodPorts) {
-    let (mut sink, mut source) = socket.split();
+    let (mut sink, mut source) = split(socket);
     let (frames, outgoing) = mpsc::channel(BACKLOG);
     let mut inputs = Vec::new();
     let mut connections = Vec::new();
     for (port, number) in ports.iter().copied().zip((0_u8..).step_by(2)) {
-        let (sender, incoming) = mpsc::channel(BACKLOG);
+        let (sender, incoming) = mpsc::channel(STREAM_BACKLOG);
         inputs.push(sender);
         let writer = |number| ChannelWriter {
             number,
@@ -85,16 +85,15 @@ pub(super) async fn forward(socket: Socket, framing: Framing, ports: &[u16], pod
     }
     drop(frames); // the socket closes with the last connection
     let reader = async {
-        while let Some(Ok(message)) = source.next().await {
+        while let Some(message) = source.next().await {
             let Some((channel, data)) = framing.read(message) else {
                 continue;
             };
             if channel % 2 == 0
                 && let Some(input) = inputs.get(usize::from(channel / 2))
             {
-                // A send error is ignored. It means that the connection to the pod's port has closed, so the client's
-                // data for that port is dropped.
-                let _ = input.send(data).await;
+                // If the connection to the pod's port has closed, the client's data for that port is dropped.
+                queue(input, &data).await;
             }
         }
     };

@@ -3,12 +3,17 @@
 use std::io;
 use std::path::PathBuf;
 
+use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::container::runtime::gvisor;
 use crate::netns;
 use crate::supervisor::record::ContainerDir;
 use crate::traits::PodView;
+
+/// The size of each of the kernel's two buffers for a forwarded connection, which the kernel doubles. Left to themselves,
+/// they would grow to several MiB of the agent's memory, although the loopback interface needs little.
+const SOCKET_BUFFER_BYTES: usize = 128 << 10;
 
 /// The two directions of a connection to a pod's port.
 type Halves = (
@@ -38,6 +43,8 @@ impl PodPorts {
         match self {
             Self::Kernel(namespace) => {
                 let stream = netns::connect(namespace.as_deref(), port).await?;
+                set_socket_send_buffer_size(&stream, SOCKET_BUFFER_BYTES)?;
+                set_socket_recv_buffer_size(&stream, SOCKET_BUFFER_BYTES)?;
                 let (read, write) = stream.into_split();
                 Ok((Box::new(read), Box::new(write)))
             }

@@ -7,6 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, IncomingStream, StreamWriter};
+use crate::server::allowance::Allowance;
 use crate::server::remote::{self, BACKLOG, Output, Remote, terminal_size};
 use crate::traits::{StreamRequest, StreamSession};
 
@@ -27,8 +28,9 @@ pub(in crate::server) async fn remote(
     io: impl AsyncRead + AsyncWrite + Send + 'static,
     wanted: &StreamRequest,
     session: StreamSession,
+    allowance: Allowance,
 ) {
-    let mut connection = Connection::start(io);
+    let mut connection = Connection::start(io, allowance);
     let gathered = tokio::time::timeout(STREAMS_TIMEOUT, gather(&mut connection, wanted)).await;
     let Ok(Some(streams)) = gathered else {
         tracing::debug!("the client did not open its streams");

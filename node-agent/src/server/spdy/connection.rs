@@ -3,22 +3,20 @@
 //! other connection.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tenants::Share;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::frame::{self, Frame, FrameError};
+use super::frame::{self, Frame, FrameError, Frames};
 use super::headers::{Decoder, Encoder, Headers};
+use crate::server::allowance::{Allowance, STREAM_BACKLOG, STREAM_BYTES};
 
-/// The capacity of each queue of a SPDY connection, in frames, data chunks or new streams.
+/// The capacity of the two queues of a whole SPDY connection, in outgoing frames or new streams.
 const BACKLOG: usize = 32;
-/// The number of open streams in one SPDY session, such as that of a `kubectl port-forward`, where each forwarded
-/// connection keeps one open.
-///
-/// Beyond this limit, further streams are reset, so new connections fail.
-const STREAMS_MAX: usize = 2_048;
 
 /// The server side of a SPDY connection, on which the client opens the streams.
 pub(in crate::server) struct Connection {
@@ -37,6 +35,8 @@ pub(in crate::server) struct IncomingStream {
 pub(in crate::server) struct StreamWriter {
     id: u32,
     frames: mpsc::Sender<Frame>,
+    /// The charge for the stream's buffers.
+    _share: Arc<Share>,
 }
 
 /// The error of writing to a SPDY stream whose connection has closed.
@@ -85,15 +85,18 @@ impl IncomingStream {
 }
 
 impl Connection {
-    pub(in crate::server) fn start(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+    pub(in crate::server) fn start(
+        io: impl AsyncRead + AsyncWrite + Send + 'static,
+        allowance: Allowance,
+    ) -> Self {
         let (read, write) = tokio::io::split(io);
         let (frames, outgoing) = mpsc::channel(BACKLOG);
         let (opened, streams) = mpsc::channel(BACKLOG);
-        spawn(
-            "spdy-write",
-            TaskKind::Connection,
-            write_loop(write, outgoing),
-        );
+        let of_writer = allowance.clone();
+        spawn("spdy-write", TaskKind::Connection, async move {
+            write_loop(write, outgoing).await;
+            drop(of_writer);
+        });
         spawn("spdy-read", TaskKind::Connection, async move {
             let reader = Reader {
                 frames,
@@ -101,6 +104,7 @@ impl Connection {
                 data: HashMap::new(),
                 decoder: Decoder::new(),
                 encoder: Encoder::new(),
+                allowance,
             };
             if let Err(error) = reader.run(Box::pin(read)).await {
                 tracing::debug!(%error, "SPDY connection ended");
@@ -136,11 +140,13 @@ struct Reader {
     data: HashMap<u32, mpsc::Sender<Bytes>>,
     decoder: Decoder,
     encoder: Encoder,
+    allowance: Allowance,
 }
 
 impl Reader {
-    async fn run(mut self, mut read: impl AsyncRead + Unpin) -> Result<(), FrameError> {
-        while let Some(next) = frame::read(&mut read).await? {
+    async fn run(mut self, read: impl AsyncRead + Unpin) -> Result<(), FrameError> {
+        let mut frames = Frames::new(read);
+        while let Some(next) = frames.read().await? {
             match next {
                 Frame::SynStream { id, fin, headers } => {
                     if !self.open(id, fin, &headers).await? {
@@ -172,30 +178,30 @@ impl Reader {
         Ok(())
     }
 
-    /// Accepts a SPDY stream that the client has opened, or resets it if there are too many. Returns false if the
-    /// connection's writer or its owner has gone.
+    /// Accepts a SPDY stream that the client has opened, or resets it if its namespace has too many. Returns false if
+    /// the connection's writer or its owner has gone.
     async fn open(&mut self, id: u32, fin: bool, block: &[u8]) -> Result<bool, FrameError> {
         let headers = self
             .decoder
             .decode(block)
             .map_err(|_| FrameError::Malformed("header block"))?;
-        // Besides the open streams, the number of stream writers is limited, because a stream that the client has
-        // half-closed still has its writer. The limit for writers is twice as high, because each forwarded connection
-        // has one half-closed stream beside its open stream.
-        if self.data.len() >= STREAMS_MAX || self.frames.strong_count() > 2 * STREAMS_MAX {
+        let Ok(share) = self.allowance.reserve(STREAM_BYTES) else {
             return Ok(self.frames.send(Frame::Reset { id }).await.is_ok());
-        }
+        };
+        // A stream that nobody reads is no longer charged, so it must not keep its entry.
+        self.data.retain(|_, sender| !sender.is_closed());
         let reply = Frame::SynReply {
             id,
             headers: self.encoder.encode(&[]),
         };
-        let (sender, data) = mpsc::channel(BACKLOG);
+        let (sender, data) = mpsc::channel(STREAM_BACKLOG);
         if !fin {
             self.data.insert(id, sender);
         }
         let writer = StreamWriter {
             id,
             frames: self.frames.clone(),
+            _share: Arc::new(share),
         };
         if self.frames.send(reply).await.is_err() {
             return Ok(false);
@@ -209,29 +215,5 @@ impl Reader {
             })
             .await
             .is_ok())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn half_closed_streams_are_bounded_too() {
-        let (frames, _sent) = mpsc::channel(3 * STREAMS_MAX);
-        let (opened, streams) = mpsc::channel(3 * STREAMS_MAX);
-        let mut reader = Reader {
-            frames,
-            opened,
-            data: HashMap::new(),
-            decoder: Decoder::new(),
-            encoder: Encoder::new(),
-        };
-        let mut client = Encoder::new();
-        for id in (1..).step_by(2).take(2 * STREAMS_MAX + 1) {
-            let block = client.encode(&[]);
-            assert!(reader.open(id, true, &block).await.expect("a header block"));
-        }
-        assert_eq!(streams.len(), 2 * STREAMS_MAX);
     }
 }

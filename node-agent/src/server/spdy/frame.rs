@@ -1,10 +1,11 @@
-//! Reads and encodes SPDY/3 frames. The bytes from the peer are untrusted, and the size of a frame is limited.
+//! Reads and encodes SPDY/3 frames. The bytes from the peer are untrusted, so a large data frame is read in
+//! pieces, and the size of any other frame is limited.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The size limit for the payload of a received SPDY frame. Clients send at most 32 KiB at a time.
-const FRAME_BYTES_MAX: usize = 4 << 20;
+use crate::server::allowance::CHUNK_BYTES;
+
 const CONTROL: u8 = 0x80;
 const VERSION: u16 = 3;
 const FLAG_FIN: u8 = 1;
@@ -47,29 +48,54 @@ pub(super) enum FrameError {
     Malformed(&'static str),
 }
 
-/// Reads the next SPDY frame. Returns `None` if the connection ends between frames. Not cancel-safe, so a single task
-/// must do all reading.
-pub(super) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, FrameError> {
-    let mut head = [0_u8; 8];
-    match io.read(&mut head[..1]).await? {
-        0 => return Ok(None),
-        _ => io.read_exact(&mut head[1..]).await?,
-    };
-    let length = usize::from(head[5]) << 16 | usize::from(head[6]) << 8 | usize::from(head[7]);
-    if length > FRAME_BYTES_MAX {
-        return Err(FrameError::TooLarge(length));
+/// The source of a connection's frames.
+pub(super) struct Frames<R> {
+    io: R,
+    /// The header of the frame that is being read.
+    head: [u8; 8],
+    /// How many bytes of that frame's payload have not been read.
+    unread: usize,
+}
+
+impl<R: AsyncRead + Unpin> Frames<R> {
+    pub(super) fn new(io: R) -> Self {
+        Self {
+            io,
+            head: [0; 8],
+            unread: 0,
+        }
     }
-    let mut payload = vec![0; length];
-    io.read_exact(&mut payload).await?;
-    let mut payload = Bytes::from(payload);
-    let fin = head[4] & FLAG_FIN != 0;
+
+    /// Reads the next frame, or the next piece of a large data frame. Returns `None` if the connection ends between
+    /// frames. Not cancel-safe, so a single task must do all reading.
+    pub(super) async fn read(&mut self) -> Result<Option<Frame>, FrameError> {
+        let Self { io, head, unread } = self;
+        if *unread == 0 {
+            match io.read(&mut head[..1]).await? {
+                0 => return Ok(None),
+                _ => io.read_exact(&mut head[1..]).await?,
+            };
+            *unread = usize::from(head[5]) << 16 | usize::from(head[6]) << 8 | usize::from(head[7]);
+        }
+        if head[0] & CONTROL != 0 && *unread > CHUNK_BYTES {
+            return Err(FrameError::TooLarge(*unread));
+        }
+        let mut payload = vec![0; CHUNK_BYTES.min(*unread)];
+        io.read_exact(&mut payload).await?;
+        *unread -= payload.len();
+        let fin = head[4] & FLAG_FIN != 0 && *unread == 0;
+        parse(*head, fin, payload.into()).map(Some)
+    }
+}
+
+fn parse(head: [u8; 8], fin: bool, mut payload: Bytes) -> Result<Frame, FrameError> {
     if head[0] & CONTROL == 0 {
         let id = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
-        return Ok(Some(Frame::Data {
+        return Ok(Frame::Data {
             id,
             fin,
             data: payload,
-        }));
+        });
     }
     if u16::from_be_bytes([head[0] & !CONTROL, head[1]]) != VERSION {
         return Err(FrameError::Malformed("not SPDY/3"));
@@ -107,7 +133,7 @@ pub(super) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Fra
         7 => Frame::GoAway,
         _ => Frame::Other,
     };
-    Ok(Some(frame))
+    Ok(frame)
 }
 
 /// Encodes a SPDY frame for sending.

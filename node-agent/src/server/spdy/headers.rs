@@ -10,7 +10,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 pub(super) type Headers = Vec<(String, String)>;
 
 /// The size limit for a decompressed SPDY header block. Real blocks are under a kilobyte.
-const BLOCK_BYTES_MAX: usize = 64 * 1024;
+const BLOCK_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 #[error("header block is not valid: {0}")]

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use corten_base::tenants::Share;
+use corten_base::tenants::Tenant;
 use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -226,6 +228,80 @@ async fn ports_that_cannot_be_forwarded_are_refused() {
             Err(Error::Http(response)) => assert_eq!(response.status(), code, "{query}"),
             other => panic!("{query}: {:?}", other.map(|_| "taken")),
         }
+    }
+    fixture.shutdown.trigger();
+}
+
+/// Takes all memory for sessions that the fixture's namespace can get, in parts of 1 MiB.
+fn take_all(fixture: &Fixture) -> Vec<Share> {
+    let take = || fixture.session_memory.take(&Tenant::of("d"), 1 << 20);
+    std::iter::from_fn(take).collect()
+}
+
+async fn until_memory_is_free(fixture: &Fixture) {
+    let polling = async {
+        while fixture.session_memory.used() > 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let deadline = tokio::time::timeout(Duration::from_secs(60), polling);
+    deadline.await.expect("the session's charge ends");
+}
+
+#[tokio::test]
+async fn a_session_is_charged_while_it_lasts_and_refused_beyond_its_namespaces_share() {
+    let fixture = start(LOG).await;
+    for path in [
+        "/exec/d/live/c?command=much&output=1",
+        "/attach/d/live/c?input=1",
+        &format!("/portForward/d/live?port={}", program().await),
+    ] {
+        let taken = take_all(&fixture);
+        match open(&fixture, path, "v4.channel.k8s.io").await {
+            Err(Error::Http(response)) => assert_eq!(response.status(), 429, "{path}"),
+            other => panic!("{path}: {:?}", other.map(|_| "taken")),
+        }
+        drop(taken);
+        let client = open(&fixture, path, "v4.channel.k8s.io")
+            .await
+            .expect("open");
+        assert!(fixture.session_memory.used() >= allowance::SESSION_BYTES);
+        drop(client);
+        until_memory_is_free(&fixture).await;
+    }
+    fixture.shutdown.trigger();
+}
+
+#[tokio::test]
+async fn only_a_large_message_needs_more_memory_and_it_is_refused_if_there_is_none() {
+    let fixture = start(LOG).await;
+    for (message_bytes, is_scarce, is_delivered) in [
+        (1 << 20, false, true),
+        (32 << 10, true, true),
+        (1 << 20, true, false),
+    ] {
+        let opened = open(&fixture, "/attach/d/live/c?input=1", "v5.channel.k8s.io").await;
+        let (mut client, protocol) = opened.expect("open");
+        next(&mut client, &protocol).await;
+        let taken = is_scarce.then(|| take_all(&fixture));
+        let input = "x".repeat(1 << 20);
+        for part in input.as_bytes().chunks(message_bytes) {
+            let message = Message::binary([&[0], part].concat());
+            client.send(message).await.expect("sent");
+        }
+        if is_delivered {
+            client
+                .send(Message::binary(vec![255, 0]))
+                .await
+                .expect("sent");
+        } else {
+            let last = client.next().await.expect("a word").expect("in order");
+            assert!(matches!(last, Message::Close(Some(frame)) if frame.code == CloseCode::Size));
+        }
+        let typed = fixture.typed.lock().await.recv().await.expect("a session");
+        assert_eq!(typed == input, is_delivered, "{message_bytes} {is_scarce}");
+        drop((client, taken));
+        until_memory_is_free(&fixture).await;
     }
     fixture.shutdown.trigger();
 }

@@ -58,6 +58,10 @@ struct Entry {
 }
 
 impl Default for PodDisks {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "each pod has one walk at a time, and slow walks share a single permit"
+    )]
     fn default() -> Self {
         Self {
             by_uid: Mutex::default(),

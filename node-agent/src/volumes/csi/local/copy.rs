@@ -20,6 +20,9 @@ use crate::host::mounts::ignore_absent;
 use crate::volumes::csi::run;
 
 const CHUNK_BYTES: usize = 1 << 20;
+/// How many bytes a copy writes before it waits for the disk. Such a wait cannot be interrupted, so a single one at the
+/// end of a large copy could keep the agent's process from exiting for minutes.
+const UNSYNCED_BYTES_MAX: usize = 256 << 20;
 /// The time for freezing the file system of a mounted local volume, to take a snapshot or a clone of it.
 ///
 /// Beyond this limit, that attempt to copy the volume fails.
@@ -193,6 +196,7 @@ fn extents(file: &File) -> io::Result<Vec<(u64, u64)>> {
 
 fn copy_data(source: &File, target: &File, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
+    let mut unsynced = 0;
     for (start, end) in extents(source)? {
         for offset in (start..end).step_by(CHUNK_BYTES) {
             if !is_wanted() {
@@ -203,6 +207,11 @@ fn copy_data(source: &File, target: &File, is_wanted: &dyn Fn() -> bool) -> io::
             source.read_exact_at(chunk, offset)?;
             if chunk.iter().any(|byte| *byte != 0) {
                 target.write_all_at(chunk, offset)?;
+                unsynced += chunk.len();
+            }
+            if unsynced >= UNSYNCED_BYTES_MAX {
+                target.sync_data()?;
+                unsynced = 0;
             }
         }
     }

@@ -223,24 +223,27 @@ impl Volume {
         }
         self.create_with(thin, |file, path| {
             let size = source.size()?;
-            if copy::data_bytes(&source.image())?.cast_signed()
-                > self.pool.size(std::iter::empty())?
-            {
-                return Err(io::Error::new(
-                    ErrorKind::StorageFull,
-                    format!("{} has no room for the data", self.pool.dir.display()),
-                ));
+            let no_room = || {
+                let message = format!("{} has no room for the data", self.pool.dir.display());
+                io::Error::new(ErrorKind::StorageFull, message)
+            };
+            let free_bytes = || self.pool.size(std::iter::empty());
+            if copy::data_bytes(&source.image())?.cast_signed() > free_bytes()? {
+                return Err(no_room());
             }
             file.set_len(size.max(bytes))?;
             // The space is reserved before the copy begins, so that the source is not frozen in vain.
             self.reserve(file, size.max(bytes))?;
+            // A thin copy reserves nothing, so copies that run beside it can take the room that it has found.
+            let is_full = || thin && free_bytes().is_ok_and(|free| free == 0);
             copy::copy(
                 &source.image(),
                 block,
                 file,
                 [&self.state("clone"), &source.state("frozen")],
-                is_wanted,
-            )?;
+                &|| is_wanted() && !is_full(),
+            )
+            .map_err(|error| if is_full() { no_room() } else { error })?;
             if !block && (bytes > size || source.state("growing").exists()) {
                 run_on_file_system(Command::new("e2fsck").arg("-fp").arg(path), &[0, 1])?;
                 run_on_file_system(Command::new("resize2fs").arg(path), &[0])?;

@@ -1,6 +1,8 @@
 //! Tests of local volumes on real loop devices, starting from the states that a crash or a full disk leaves. Needs
 //! root.
 
+mod turns;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -163,6 +165,19 @@ fn a_copy_that_does_not_fit_leaves_nothing_and_a_lost_source_gives_no_empty_copy
         copy.create_from(volume, 16 * MIB, true, true, &|| true)
             .is_err()
     );
+}
+
+#[test]
+fn a_thin_copy_stops_at_the_headroom_if_another_copy_takes_its_room() {
+    let Fixture { volume, target, .. } = &fixture();
+    volume.create(16 * MIB, true, false).unwrap();
+    fs::write(volume.image(), vec![1; 16 << 20]).unwrap();
+    let mut copy = beside(volume, "copy");
+    copy.pool.headroom_percent = 25;
+    let other = target.join("other");
+    let take_room = || other.exists() || fs::write(&other, vec![1; 24 << 20]).is_ok();
+    let copied = copy.create_from(volume, 16 * MIB, true, true, &take_room);
+    assert_eq!(copied.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
 }
 
 #[test]
