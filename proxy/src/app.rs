@@ -11,6 +11,7 @@ use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions, MetaCache};
+use corten_client::events::Recorder;
 use corten_client::object::Target;
 use corten_proxy_core::services::slices::{BY_SERVICE, service_of};
 use futures::future::BoxFuture;
@@ -148,6 +149,7 @@ impl Proxy {
                 slices,
                 synced,
                 durations: self.register_metrics(),
+                recorder: Recorder::start(&self.client, "corten-proxy", &self.node, &shutdown),
             };
             let observers = Observers {
                 dns: dns.as_ref().map(|it| Arc::clone(&it.failures)),

@@ -8,6 +8,7 @@
 
 pub mod affinity;
 mod balancer;
+mod budget;
 mod claims;
 pub mod conntrack;
 mod dirty;

@@ -8,6 +8,7 @@
 //! ingress   the route table of Ingresses and Gateways
 //! policy    what NetworkPolicies mean
 //! services  the endpoints and load balancer addresses of a Service
+//! shares    how namespaces divide a budget
 //! dns       the name of the cluster DNS's objects
 //! ```
 
@@ -15,3 +16,4 @@ pub mod dns;
 pub mod ingress;
 pub mod policy;
 pub mod services;
+pub mod shares;

@@ -15,6 +15,8 @@ mod filters;
 mod forward;
 mod headers;
 mod loops;
+mod memory;
+mod meter;
 mod mirror;
 mod origin;
 mod preamble;
@@ -41,6 +43,7 @@ use clap::Parser;
 use corten_base::process::Failure;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::telemetry::{self, TelemetryConfig};
+use corten_ingress_config::model::COMPILED;
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use parking_lot::Mutex;
@@ -52,7 +55,7 @@ use crate::control::{self, CURRENT, Counters, NEXT, Request};
 
 /// The UID and GID of `nobody`, which the ingress process runs as.
 const NOBODY: u32 = 65534;
-/// How often the ingress process checks whether it is still in service, and flushes its access log.
+/// How often the ingress process checks whether it is still in service, checks its memory, and flushes its access log.
 const POLL: Duration = Duration::from_millis(250);
 /// How long an ingress process keeps serving its open connections after a newer process has taken over.
 const DRAIN_REPLACED: Duration = Duration::from_secs(600);
@@ -95,6 +98,7 @@ pub struct Server {
     /// The listeners by port. `None` once the process is draining.
     listeners: Mutex<Option<BTreeMap<u16, Listener>>>,
     connections_max: u32,
+    shedder: Mutex<memory::Shedder>,
 }
 
 /// The state that all connections of the ingress process share.
@@ -111,6 +115,7 @@ struct State {
     clients: rate_limit::Clients,
     mirrors: mirror::Budget,
     hellos: loops::Hellos,
+    meters: Arc<meter::Meters>,
 }
 
 /// Runs the ingress process; the first of `args` is the word `ingress`. Call it before any thread is started.
@@ -128,6 +133,8 @@ fn run(args: Args) -> Result<(), Failure> {
     let control = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let files = corten_base::process::raise_file_limit();
     corten_base::tls::external::load_system_roots();
+    let gauge = memory::Gauge::open()?;
+    COMPILED.set_limit(gauge.regex_limit());
     drop_privileges(&args.dir).map_err(|error| format!("cannot drop privileges: {error}"))?;
     let _guard = telemetry::init(&args.telemetry, "corten-ingress")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -139,6 +146,14 @@ fn run(args: Args) -> Result<(), Failure> {
     // backend, and the last third is for the backends of further HTTP/2 streams.
     let connections = u32::try_from(files.saturating_sub(FILES_RESERVED) / 3).unwrap_or(u32::MAX);
     let server = Arc::new(Server::start(connections.clamp(1, CONNECTIONS_MAX)));
+    // Memory is checked by a thread of its own, because the threads that serve requests may all be busy.
+    let limited = Arc::clone(&server);
+    runtime.spawn_blocking(move || {
+        loop {
+            std::thread::sleep(POLL);
+            limited.limit_memory(gauge.used(), gauge.limit);
+        }
+    });
     let controlled = Arc::clone(&server);
     runtime.spawn_blocking(move || {
         for stream in control.incoming() {
@@ -196,6 +211,10 @@ fn drop_privileges(dir: &Path) -> io::Result<()> {
 
 impl Server {
     /// Creates the ingress server, without listeners or routes. Call it inside a Tokio runtime.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a connection has no tenant when it is accepted"
+    )]
     pub fn start(connections_max: u32) -> Self {
         corten_base::tls::install_provider();
         let state = Arc::new(State {
@@ -209,6 +228,7 @@ impl Server {
             clients: Default::default(),
             mirrors: Default::default(),
             hellos: Default::default(),
+            meters: Arc::default(),
         });
         let weak = Arc::downgrade(&state);
         spawn("idle-connections", TaskKind::Critical, async move {
@@ -223,6 +243,7 @@ impl Server {
             state,
             listeners: Mutex::new(Some(BTreeMap::new())),
             connections_max,
+            shedder: Mutex::default(),
         }
     }
 
@@ -264,7 +285,11 @@ impl Server {
             .as_mut()
             .ok_or_else(|| io::Error::other("draining"))?;
         if !request.update.is_empty() {
-            let table = self.state.table.load().updated(request.update);
+            let table = self
+                .state
+                .table
+                .load()
+                .updated(request.update, &self.state.meters);
             self.state.table.store(Arc::new(table));
         }
         listeners.retain(|port, listener| request.ports.get(port) == Some(&listener.has_tls()));
@@ -276,6 +301,18 @@ impl Server {
         }
         self.state.access_log.set_file(files.next().map(Into::into));
         Ok(())
+    }
+
+    /// Frees memory of the largest holders if the process, which uses `used` out of `limit` bytes, is short of it. Also
+    /// frees compiled regular expressions if those are near their own limit.
+    pub fn limit_memory(&self, used: u64, limit: u64) {
+        let table = self.state.table.load_full();
+        memory::evict_expressions(
+            table.all_routes(),
+            COMPILED.used() as u64,
+            COMPILED.limit() as u64,
+        );
+        self.shedder.lock().shed(&self.state.meters, used, limit);
     }
 
     /// Writes the buffered lines of the access log to its file. Blocks on the disk.

@@ -235,6 +235,10 @@ fn listen(port: u16) -> io::Result<TcpListener> {
         ),
     };
     sockopt::set_socket_reuseaddr(&socket, true)?;
+    // The other ports must not be shared with a web server of the host that also sets `SO_REUSEPORT`.
+    let is_reserved =
+        port == corten_api::rules::ingress::GATEWAY_PORT && corten_base::net::has_reserved_ports();
+    sockopt::set_socket_reuseport(&socket, is_reserved)?;
     net::bind(&socket, &address)?;
     net::listen(&socket, BACKLOG)?;
     Ok(socket.into())

@@ -2,6 +2,7 @@
 //! but without the API server.
 
 mod access;
+mod budgets;
 mod changes;
 mod connections;
 mod external_names;

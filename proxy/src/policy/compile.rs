@@ -52,13 +52,16 @@ pub fn compile(snapshot: &Snapshot) -> Tables {
     compile_within(snapshot, &Budget::FULL)
 }
 
-/// Builds the nftables tables for `snapshot`. Each namespace may spend `budget` for each address family.
+/// Builds the nftables tables for `snapshot`. Each namespace may spend at most `budget` for each address family.
 fn compile_within(snapshot: &Snapshot, budget: &Budget) -> Tables {
     let mut tables = Tables::default();
     // The VXLAN check also applies to reply packets, so it must come before the rule that accepts replies.
     add_tunnel_check(&mut tables.inet, &snapshot.pod_cidrs);
     let opening = [
-        "ct direction reply accept",
+        // A SYN opens a connection, so it is checked even if conntrack takes it for a reply. The entry may come from a
+        // packet that a pod has forged before its source addresses were checked.
+        "ct direction reply tcp flags & (syn | ack) != syn accept",
+        "ct direction reply meta l4proto != tcp accept",
         "ct state related accept",
         NEIGHBOR_DISCOVERY,
     ];
@@ -191,15 +194,30 @@ fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet, budget: &Bu
     inet.set(&format!("self-{ip}"), &format!("{kind} . {kind}"))
         .extend(hairpins);
     local().for_each(|(_, pod)| add_source_check(bridge, pod));
-    for (namespace, groups) in add_jumps(tables, snapshot, &index) {
+    let namespaces = add_jumps(tables, snapshot, &index);
+    add_groups(tables, namespaces, &index, budget);
+}
+
+/// Adds the chains and sets of all groups of pods, as far as their namespaces' shares of the node's budget allow.
+fn add_groups<'a>(
+    tables: &mut Tables,
+    namespaces: BTreeMap<&'a str, Groups<'a>>,
+    index: &Index<'a>,
+    budget: &Budget,
+) {
+    let namespaces = Vec::from_iter(namespaces);
+    let results = budget.divide(&namespaces, |(_, groups), share| {
+        expand(groups, index, share)
+    });
+    for ((namespace, groups), result) in namespaces.into_iter().zip(results) {
         // If a namespace is over its budget, all of its chains drop everything. If only the chains past the limit did,
         // a new pod could change which pods are cut off.
-        let all = expand(&groups, &index, budget.clone()).unwrap_or_else(|OverBudget| {
+        let all = result.unwrap_or_else(|OverBudget| {
             tables.over_budget.insert(namespace.to_owned());
             groups.values().map(|_| Sets::default()).collect()
         });
         for ((chain, group), sets) in groups.iter().zip(all) {
-            add_lookups(&mut tables.inet, chain, sets, group.direction, family);
+            add_lookups(&mut tables.inet, chain, sets, group.direction, index.family);
         }
     }
 }
@@ -308,17 +326,17 @@ fn chain_name(
 fn expand<'a>(
     groups: &Groups<'a>,
     index: &Index<'a>,
-    mut budget: Budget,
+    budget: &mut Budget,
 ) -> Result<Vec<Sets>, OverBudget> {
     let mut all = Vec::new();
     for group in groups.values() {
         let mut allowed = Allowed::default();
         for &policy in &group.policies {
             for rule in rule::rules(policy, group.direction) {
-                allowed.add(rule, group.pod, group.direction, index, &mut budget)?;
+                allowed.add(rule, group.pod, group.direction, index, budget)?;
             }
         }
-        all.push(allowed.into_sets(&mut budget)?);
+        all.push(allowed.into_sets(budget)?);
     }
     Ok(all)
 }

@@ -13,6 +13,7 @@ use corten_base::command::CommandError;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::Cache;
+use corten_client::events::{EventKind, Recorder};
 use corten_client::options::ListOptions;
 use corten_proxy_core::policy::PodInfo;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -55,6 +56,7 @@ pub struct Enforcer {
     /// The tables that the kernel holds. `None` if it holds none, or if its state is unknown.
     applied: Option<Arc<Tables>>,
     published: watch::Sender<Arc<Tables>>,
+    recorder: Recorder,
 }
 
 impl Enforcer {
@@ -85,6 +87,7 @@ impl Enforcer {
             wanted: None,
             applied: None,
             published,
+            recorder: Recorder::start(&sources.client, "corten-proxy", &sources.node, shutdown),
         };
         let shutdown = shutdown.clone();
         spawn("policy-rules", TaskKind::Critical, async move {
@@ -211,7 +214,7 @@ impl Enforcer {
             let Some(tables) = compiled.await else {
                 return Ok(true);
             };
-            warn_over_budget(&tables, self.wanted.as_deref());
+            self.warn_over_budget(&tables);
             self.wanted = Some(Arc::new(tables));
         }
         let Some(wanted) = self.wanted.clone() else {
@@ -227,6 +230,27 @@ impl Enforcer {
         self.published.send_replace(wanted);
         self.durations.observe(started.elapsed().as_secs_f64());
         Ok(true)
+    }
+
+    /// Tells each namespace that is over its policy budget in the `new` tables, but was not in the previous ones. The
+    /// event is recorded on one of the namespace's policies.
+    fn warn_over_budget(&self, new: &Tables) {
+        let old = self.wanted.as_deref();
+        for namespace in &new.over_budget {
+            if old.is_some_and(|old| old.over_budget.contains(namespace)) {
+                continue;
+            }
+            let message = format!(
+                "The NetworkPolicies of this namespace allow nothing on the node {}. They have more peers and ports \
+                 than the namespace's share of that node's rules.",
+                self.sources.node
+            );
+            tracing::warn!(%namespace, "the namespace's NetworkPolicies have too many peers and ports; on this node they allow nothing");
+            if let Some(policy) = self.sources.policies.list_namespace(namespace).first() {
+                self.recorder
+                    .event(&**policy, EventKind::Warning, "PoliciesTooLarge", message);
+            }
+        }
     }
 
     async fn remove(&mut self) -> Result<(), CommandError> {
@@ -247,18 +271,6 @@ pub async fn remove_tables() -> Result<(), CommandError> {
     match intact_tables() {
         0 => Ok(()),
         _ => nft::apply(&Tables::removal()).await,
-    }
-}
-
-/// Logs a warning for each namespace that is over its policy budget in `new` but was not in `old`.
-fn warn_over_budget(new: &Tables, old: Option<&Tables>) {
-    for namespace in &new.over_budget {
-        if old.is_none_or(|old| !old.over_budget.contains(namespace)) {
-            tracing::warn!(
-                %namespace,
-                "the namespace's NetworkPolicies have too many peers and ports; on this node they allow nothing"
-            );
-        }
     }
 }
 

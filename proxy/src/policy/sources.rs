@@ -36,7 +36,7 @@ pub struct Sources {
     pub(super) cni_cidrs: Option<Vec<IpNet>>,
     pub(super) cni_bridge: Option<String>,
     inputs: Arc<OnceLock<Inputs>>,
-    client: Client,
+    pub(super) client: Client,
     pub(super) shutdown: Shutdown,
 }
 

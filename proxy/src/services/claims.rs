@@ -10,22 +10,6 @@ use corten_client::ObjectName;
 
 use super::model::{Model, PortName, ServicePort};
 
-/// The number of ports times endpoints of all Services with session affinity in the cluster together.
-///
-/// Beyond this limit, a further Service is served without session affinity until it changes and fits, and the proxy
-/// logs a warning.
-///
-/// Affinity takes one nftables set for each port and endpoint, and nft loads sets in quadratic time: 4,000 in 4 s,
-/// 8,000 in 17 s. No change of a Service takes effect during a full rebuild.
-const AFFINITY_SETS_MAX: usize = 5_000;
-/// The number of ports times endpoints of all Services with session affinity in one namespace together.
-///
-/// Beyond this limit, a further Service is served without session affinity until it changes and fits, and the proxy
-/// logs a warning.
-///
-/// This keeps one tenant from using up the overall limit.
-const NAMESPACE_AFFINITY_SETS_MAX: usize = 2_500;
-
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     Address(IpAddr),
@@ -36,8 +20,6 @@ enum Claim {
 pub(super) struct IndexedModel {
     ports: Model,
     claims: BTreeMap<Claim, BTreeSet<PortName>>,
-    /// The sum of [`affinity_sets`] over `ports`, for each namespace that has any.
-    affinity_sets: BTreeMap<String, usize>,
 }
 
 /// The Service ports that an update changed, together with all ports whose rules they may affect, before and after the
@@ -67,9 +49,6 @@ impl IndexedModel {
             );
         }
         for (name, port) in &before {
-            if let Some(sets) = self.affinity_sets.get_mut(name.namespace.as_str()) {
-                *sets -= affinity_sets(port);
-            }
             for claim in claims_of(port) {
                 if self
                     .claims
@@ -80,7 +59,6 @@ impl IndexedModel {
                 }
             }
         }
-        self.limit_affinity(&mut after);
         let others = self.connected(
             before
                 .values()
@@ -97,42 +75,6 @@ impl IndexedModel {
         before.extend(others.clone());
         after.extend(others);
         Part { before, after }
-    }
-
-    /// Charges the session affinity sets of the new `ports` against the limits. A Service whose sets do not fit is
-    /// served without affinity until it changes again.
-    fn limit_affinity(&mut self, ports: &mut Model) {
-        self.affinity_sets.retain(|_, sets| *sets > 0);
-        let mut ports = Vec::from_iter(
-            ports
-                .iter_mut()
-                .filter(|it| it.1.affinity_seconds.is_some()),
-        );
-        for of_service in ports
-            .chunk_by_mut(|(a, _), (b, _)| a.namespace == b.namespace && a.service == b.service)
-        {
-            let sets: usize = of_service.iter().map(|(_, port)| affinity_sets(port)).sum();
-            let first = of_service[0].0;
-            let namespace = first.namespace.as_str();
-            let name = first.service.as_str();
-            let left = AFFINITY_SETS_MAX - self.affinity_sets.values().sum::<usize>();
-            let used = self.affinity_sets.entry(namespace.to_owned()).or_default();
-            let allowed = left.min(NAMESPACE_AFFINITY_SETS_MAX - *used);
-            if sets <= allowed {
-                *used += sets;
-                continue;
-            }
-            tracing::warn!(
-                namespace,
-                name,
-                sets,
-                allowed,
-                "the Service needs too many affinity sets, and is served without session affinity"
-            );
-            for (_, port) in of_service {
-                port.affinity_seconds = None;
-            }
-        }
     }
 
     fn connected(&self, mut pending: Vec<Claim>) -> Model {
@@ -154,11 +96,6 @@ impl IndexedModel {
         }
         found
     }
-}
-
-/// The most session affinity sets that the port's rules can need: one for each endpoint, or zero without affinity.
-fn affinity_sets(port: &ServicePort) -> usize {
-    port.affinity_seconds.map_or(0, |_| port.endpoints.len())
 }
 
 fn claims_of(port: &ServicePort) -> impl Iterator<Item = Claim> {

@@ -15,7 +15,7 @@ use corten_proxy_core::services::addresses::addresses;
 use corten_proxy_core::services::protocol::Protocol;
 use corten_proxy_core::services::slices::ByPort;
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
+use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -158,20 +158,11 @@ pub fn service_ports(
     node: &str,
     family: Family,
 ) -> Vec<(PortName, ServicePort)> {
-    let Some(spec) = &service.spec else {
-        return Vec::new();
-    };
-    if spec.type_.as_deref() == Some("ExternalName") || is_skipped(&service.metadata) {
-        return Vec::new();
-    }
-    let Some(cluster_ip) = cluster_ips(service)
-        .into_iter()
-        .find(|ip| Family::of(*ip) == family)
-    else {
+    let Some((spec, cluster_ip)) = served(service, family) else {
         return Vec::new();
     };
     let external_ips = of_family(spec.external_ips.iter().flatten(), family);
-    let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+    let affinity = has_affinity(spec).then(|| {
         let configured = spec
             .session_affinity_config
             .as_ref()
@@ -186,9 +177,16 @@ pub fn service_ports(
     balancers.retain(|it| Family::of(it.ip) == family);
     let is_on_nodes = load_balancer::is_on_nodes(service);
     let source_ranges = source_ranges(service, family);
-    let addresses = external_ips.len() + balancers.len();
-    let ranges = source_ranges.as_ref().map_or(0, Vec::len);
-    if is_too_large(service, addresses, ranges, slices, family) {
+    let entries = Cost::of(service, slices, family).entries;
+    if entries > ENTRIES_MAX {
+        let namespace = service.metadata.namespace();
+        let name = service.metadata.name();
+        tracing::warn!(
+            namespace,
+            name,
+            entries,
+            "the Service is too large, and gets no rules"
+        );
         return Vec::new();
     }
     let by_port = by_port(slices, family);
@@ -234,7 +232,7 @@ pub fn service_ports(
 ///
 /// A point is the cost of one nftables map element. Each port has its own copy of the addresses, source ranges and
 /// endpoints. All Services share one nft transaction, which a Service of this size delays by seconds.
-const ENTRIES_MAX: usize = 512_000;
+pub(super) const ENTRIES_MAX: usize = 512_000;
 /// The cost of one `loadBalancerSourceRanges` entry, in map elements. Each range is an nftables rule. The limit per
 /// Service allows 20,000 ranges, which take 0.9 s and 66 MB to load.
 const RANGE_ENTRIES: usize = 25;
@@ -248,38 +246,59 @@ const PORT_ENTRIES: usize = 32;
 /// anonymous maps, and nft loads sets in quadratic time. The limit per Service allows 1,000 such ports.
 const BALANCED_PORT_ENTRIES: usize = 400;
 
-fn is_too_large(
-    service: &Service,
-    addresses: usize,
-    ranges: usize,
-    slices: &[&EndpointSlice],
-    family: Family,
-) -> bool {
-    let ports = service
-        .spec
-        .iter()
-        .flat_map(|it| it.ports.iter().flatten())
-        .count();
-    let endpoints: usize = slices
-        .iter()
-        .filter(|it| it.address_type == family.as_str())
-        .map(|it| it.endpoints.iter().flatten().count())
-        .sum();
-    let is_too_large = entries(ports, addresses, ranges, endpoints) > ENTRIES_MAX;
-    if is_too_large {
-        let namespace = service.metadata.namespace();
-        let name = service.metadata.name();
-        tracing::warn!(
-            namespace,
-            name,
-            ports,
-            addresses,
-            ranges,
-            endpoints,
-            "the Service is too large, and gets no rules"
-        );
+/// What the rules of one Service cost in one IP family. The cost is the same on all nodes, and does not depend on which
+/// endpoints are ready.
+#[derive(Default)]
+pub(super) struct Cost {
+    /// The points of the Service's rules, as [`ENTRIES_MAX`] counts them.
+    pub(super) entries: usize,
+    /// The most nftables sets that the Service's session affinity needs: one for each port and endpoint.
+    pub(super) affinity_sets: usize,
+}
+
+impl Cost {
+    pub(super) fn of(service: &Service, slices: &[&EndpointSlice], family: Family) -> Self {
+        let Some((spec, _)) = served(service, family) else {
+            return Self::default();
+        };
+        let ports = spec.ports.as_ref().map_or(0, Vec::len);
+        let endpoints: usize = slices
+            .iter()
+            .filter(|slice| slice.address_type == family.as_str())
+            .map(|slice| slice.endpoints.iter().flatten().count())
+            .sum();
+        let mut balancers = addresses(service);
+        balancers.retain(|address| Family::of(address.ip) == family);
+        let external_ips = of_family(spec.external_ips.iter().flatten(), family);
+        let ranges = source_ranges(service, family).map_or(0, |ranges| ranges.len());
+        Self {
+            entries: entries(
+                ports,
+                external_ips.len() + balancers.len(),
+                ranges,
+                endpoints,
+            ),
+            affinity_sets: if has_affinity(spec) {
+                ports * endpoints
+            } else {
+                0
+            },
+        }
     }
-    is_too_large
+}
+
+/// The Service's spec and its cluster IP of `family`. `None` if this proxy makes no rules for the Service in that family.
+fn served(service: &Service, family: Family) -> Option<(&ServiceSpec, IpAddr)> {
+    let spec = service.spec.as_ref()?;
+    if spec.type_.as_deref() == Some("ExternalName") || is_skipped(&service.metadata) {
+        return None;
+    }
+    let mut ips = cluster_ips(service).into_iter();
+    Some((spec, ips.find(|ip| Family::of(*ip) == family)?))
+}
+
+fn has_affinity(spec: &ServiceSpec) -> bool {
+    spec.session_affinity.as_deref() == Some("ClientIP")
 }
 
 fn entries(ports: usize, addresses: usize, ranges: usize, endpoints: usize) -> usize {
@@ -377,12 +396,25 @@ mod tests {
 
     #[test]
     fn ports_times_addresses_of_a_service_have_a_limit() {
-        let most = ENTRIES_MAX - PORT_ENTRIES;
-        assert!(!is_too_large(&service(), most, 0, &[], Family::V4));
-        assert!(is_too_large(&service(), most, 1, &[], Family::V4));
-        let one = slice(json!([{"addresses": ["10.244.1.2"]}]));
-        assert!(is_too_large(&service(), most, 0, &[&one], Family::V4));
-        assert!(!is_too_large(&service(), most, 0, &[&one], Family::V6));
+        let with_addresses = |count: usize| {
+            let address =
+                |number: u32| std::net::Ipv4Addr::from_bits(0x0b00_0000 + number).to_string();
+            let mut service = service();
+            let spec = service.spec.as_mut().expect("spec");
+            spec.external_ips = Some((0..).map(address).take(count).collect());
+            spec.ports = Some(vec![spec.ports.take().expect("ports").remove(0); 100]);
+            service
+        };
+        let has_rules = |service: &Service, slices: &[&EndpointSlice]| {
+            !service_ports(service, slices, "n1", Family::V4).is_empty()
+        };
+        let most = ENTRIES_MAX / 100 - PORT_ENTRIES;
+        assert!(has_rules(&with_addresses(most), &[]));
+        assert!(!has_rules(&with_addresses(most + 1), &[]));
+        let mut one = slice(json!([{"addresses": ["10.244.1.2"]}]));
+        assert!(!has_rules(&with_addresses(most), &[&one]));
+        one.address_type = "IPv6".to_owned();
+        assert!(has_rules(&with_addresses(most), &[&one]));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::ip::{Family, cluster_ips};
@@ -12,6 +13,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::ticks;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change, Changes};
+use corten_client::events::{EventKind, Recorder};
 use corten_client::object::Cached;
 use corten_proxy_core::services::slices::{BY_SERVICE, service_of};
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -20,10 +22,11 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 use tokio::time::Interval;
 
+use super::budget::{Budget, Cut};
 use super::claims::{IndexedModel, Part};
 use super::dirty::Dirty;
 use super::health::{self, Health, HealthPorts};
-use super::model::{Model, by_port, is_skipped, service_ports};
+use super::model::{Cost, Model, by_port, is_skipped, service_ports};
 use super::node_health::Freshness;
 use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
 use super::{affinity, balancer, conntrack};
@@ -70,6 +73,8 @@ pub struct Sync {
     pub freshness: Freshness,
     /// How long syncs take.
     pub durations: Durations,
+    /// Records the events that tell a namespace that it is over its share of the rules.
+    pub recorder: Recorder,
 }
 
 /// Histograms of how long it takes to apply Service rules, in seconds.
@@ -92,6 +97,7 @@ struct State {
 #[derive(Default)]
 struct TableState {
     model: IndexedModel,
+    budget: Budget,
     /// Whether the kernel holds the model's rules. If not, the table is built anew.
     is_applied: bool,
     /// [`Ruleset::announced`] as last applied. It is kept here because it cannot be recomputed from `model`, which
@@ -204,10 +210,7 @@ impl Sync {
         let mut pages = Vec::new();
         for scope in &self.scopes {
             let table = state.tables.entry(scope.family()).or_default();
-            let ports = dirty
-                .iter()
-                .flat_map(|name| self.ports_of(name, scope.family()));
-            let part = table.model.update(&dirty, ports.collect());
+            let part = self.update_model(table, &dirty, scope.family());
             for port in health::pages(&part.before).keys() {
                 table.pages.remove(port);
             }
@@ -233,6 +236,45 @@ impl Sync {
         }
         self.synced.send_replace(applied);
         applied
+    }
+
+    /// Reads the `dirty` Services into the table's model, together with the Services that they push out of a budget or
+    /// let back in.
+    fn update_model(
+        &self,
+        table: &mut TableState,
+        dirty: &BTreeSet<ObjectName>,
+        family: Family,
+    ) -> Part {
+        for name in dirty {
+            let service = self.services.get_named(name);
+            let slices = self.slices_of(name);
+            let slices = Vec::from_iter(slices.iter().map(|slice| &**slice));
+            let with_cost = |service| (service, Cost::of(service, &slices, family));
+            table.budget.set(name, service.as_deref().map(with_cost));
+        }
+        let mut changed = table.budget.divide();
+        changed.extend(dirty.iter().cloned());
+        let mut ports = Model::new();
+        for name in &changed {
+            if let Some((reason, message)) = table.budget.take_event(name)
+                && let Some(service) = self.services.get_named(name)
+            {
+                tracing::warn!(service = %name, reason, "the Service's namespace is over its share");
+                self.recorder
+                    .event(&*service, EventKind::Warning, reason, message);
+            }
+            let cut = table.budget.cut(name);
+            if cut == Some(Cut::Rules) {
+                continue;
+            }
+            for (name, mut port) in self.ports_of(name, family) {
+                port.affinity_seconds
+                    .take_if(|_| cut == Some(Cut::Affinity));
+                ports.insert(name, port);
+            }
+        }
+        table.model.update(&changed, ports)
     }
 
     async fn apply_table(&self, state: &mut TableState, scope: &Scope, part: &Part) -> bool {
@@ -333,13 +375,16 @@ impl Sync {
         )
     }
 
+    fn slices_of(&self, name: &ObjectName) -> Vec<Arc<EndpointSlice>> {
+        self.slices
+            .by_index(BY_SERVICE, &format!("{}/{}", name.namespace, name.name))
+    }
+
     fn ports_of(&self, name: &ObjectName, family: Family) -> Model {
         let Some(service) = self.services.get_named(name) else {
             return Model::new();
         };
-        let slices = self
-            .slices
-            .by_index(BY_SERVICE, &format!("{}/{}", name.namespace, name.name));
+        let slices = self.slices_of(name);
         let slices: Vec<&EndpointSlice> = slices.iter().map(|slice| &**slice).collect();
         let own = self.nodes.get("", &self.node);
         let place = crate::services::hints::Topology {
@@ -386,5 +431,65 @@ fn mark_dirty<T: Cached>(dirty: &mut Dirty, change: &Change<T>, names: fn(&T) ->
 fn drain<T: Cached>(dirty: &mut Dirty, changes: &mut Changes<T>, names: fn(&T) -> Vec<ObjectName>) {
     while let Some(change) = changes.try_next() {
         mark_dirty(dirty, &change, names);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_client::cache::CacheOptions;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// The sync task for one Service with affinity in each of `namespaces`, with this number of ports and 100 endpoints.
+    fn sync(namespaces: &[(&str, u16)]) -> Sync {
+        let mut services = Vec::<Service>::new();
+        let mut slices = Vec::<EndpointSlice>::new();
+        for &(namespace, count) in namespaces {
+            let labels = json!({"kubernetes.io/service-name": "web"});
+            let metadata = json!({"namespace": namespace, "name": "web", "labels": labels});
+            let ports = Vec::from_iter(
+                (1..=count).map(|port| json!({"name": format!("p{port}"), "port": port})),
+            );
+            let spec = json!({"clusterIP": format!("10.96.0.{count}"), "sessionAffinity": "ClientIP", "ports": ports});
+            let endpoints = Vec::from_iter(
+                (0..100).map(|last| json!({"addresses": [format!("10.244.0.{last}")]})),
+            );
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
+            services.push(from_value(json!({"metadata": metadata, "spec": spec})).unwrap());
+            slices.push(from_value(slice).unwrap());
+        }
+        Sync {
+            table: String::new(),
+            node: String::new(),
+            nodes: Cache::fixed(Vec::new(), CacheOptions::all()),
+            scopes: Vec::new(),
+            services: Cache::fixed(services, CacheOptions::all()),
+            slices: Cache::fixed(slices, CacheOptions::all()).with_index(BY_SERVICE, service_of),
+            synced: watch::channel(false).0,
+            freshness: Freshness::default(),
+            durations: Durations {
+                apply: Histogram::new([1.0]),
+                programming: Histogram::new([1.0]),
+            },
+            recorder: Recorder::none(),
+        }
+    }
+
+    #[test]
+    fn a_service_that_is_pushed_out_of_a_budget_changes_in_the_same_transaction() {
+        let mut table = TableState::default();
+        let mut with_affinity = |namespaces: &[(&str, u16)], changed: &str| {
+            let dirty = [ObjectName::new(changed, "web")].into();
+            let part = sync(namespaces).update_model(&mut table, &dirty, Family::V4);
+            let sticky = part.after.values().filter_map(|port| port.affinity_seconds);
+            (sticky.count(), part.after.len())
+        };
+        assert_eq!(with_affinity(&[("large", 50)], "large"), (50, 50));
+        assert_eq!(
+            with_affinity(&[("large", 50), ("small", 1)], "small"),
+            (1, 51)
+        );
+        assert_eq!(with_affinity(&[("large", 50)], "small"), (50, 50));
     }
 }

@@ -330,6 +330,32 @@ fn revoking_cuts_open_connections_but_not_those_that_the_pod_opened() {
     }
 }
 
+#[tokio::test]
+async fn a_conntrack_entry_from_before_the_first_policy_admits_no_new_tcp_connection() {
+    let mut node = Node::new();
+    let server = SocketAddr::new(ips(1)[0], 80);
+    let _listener = node.inside(1, || TcpListener::bind(server)).unwrap();
+    // These entries say that the server has opened the connections, so the client's packets count as replies.
+    for port in [4000, 4001] {
+        let addresses = format!("-s {} -d {}", server.ip(), ips(2)[0]);
+        shell(&format!(
+            "conntrack -I -p tcp {addresses} --sport 80 --dport {port} --state SYN_SENT -t 600"
+        ));
+    }
+    node.enforce(&json!([{"ingress": []}]));
+    let connects = async |port: u16, wait: Duration| {
+        let socket = node.inside(2, tokio::net::TcpSocket::new_v4).unwrap();
+        socket.bind((ips(2)[0], port).into()).unwrap();
+        tokio::time::timeout(wait, socket.connect(server))
+            .await
+            .is_ok_and(|result| result.is_ok())
+    };
+    assert!(!connects(4000, Duration::from_millis(200)).await);
+    // A rule that trusts all replies shows that the entries have the effect that the test assumes.
+    shell("nft insert rule inet corten-policy forward ct direction reply accept");
+    assert!(connects(4001, DEADLINE).await);
+}
+
 #[test]
 fn a_pod_sends_only_from_its_own_address_and_receives_only_at_it() {
     let mut node = Node::new();

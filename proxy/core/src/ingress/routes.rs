@@ -8,6 +8,7 @@
 mod access;
 mod annotations;
 pub mod backends;
+mod budget;
 pub mod external_names;
 mod gateways;
 mod guards;
@@ -33,9 +34,11 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use self::backends::ServiceRef;
+use self::budget::Budget;
 use super::index::Index;
 use super::inputs::{Content, Inputs};
 use super::sources::Sources;
+use crate::shares::Claim;
 
 #[derive(Default)]
 pub struct Routes {
@@ -57,6 +60,7 @@ pub struct Routes {
     host_keys: Index<String, HostKey>,
     /// The Ingresses that have a default backend, by time of creation.
     defaults: Index<PartKey, Option<Time>>,
+    budget: Budget,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +92,8 @@ pub struct Part {
     /// The hosts and routes that this part adds, by host pattern and then by frontend.
     hosts: BTreeMap<String, BTreeMap<Frontend, Unsorted>>,
     created: Option<Time>,
+    /// What the object asks of the budget for all routes, whether it gets that or not.
+    claim: Option<Claim>,
     /// Whether this part is from an Ingress whose default backend may serve any host.
     has_default: bool,
     /// Whether the certificate of this host was chosen only because a wildcard name in an Ingress's TLS entry matches
@@ -132,6 +138,14 @@ pub struct Warning {
 const RANK_DEFAULT: usize = 0;
 
 impl Routes {
+    /// Creates an empty route table whose routes may cost `bytes_max` in place of the default budget.
+    pub fn with_budget(bytes_max: usize) -> Self {
+        Self {
+            budget: Budget::new(bytes_max),
+            ..Self::default()
+        }
+    }
+
     /// The keys of all objects that are in the table or may belong there.
     pub fn all_objects(&self, sources: &Sources) -> BTreeSet<PartKey> {
         let mut keys = BTreeSet::from([PartKey::Gateways, PartKey::Settings]);
@@ -162,10 +176,30 @@ impl Routes {
     /// are removed from the table.
     pub fn update(
         &mut self,
-        mut objects: BTreeSet<PartKey>,
+        objects: BTreeSet<PartKey>,
         sources: Option<&Sources>,
         inputs: &Inputs,
     ) -> Rebuilt {
+        let mut rebuilt = Rebuilt::default();
+        let mut patterns = self.read(objects, sources, inputs, &mut rebuilt);
+        // The objects that are pushed out of the budget, or let back in, are read again before any host is merged. If one
+        // of them has changed meanwhile, the update for that change divides the budget once more.
+        let moved = self.budget.shares.divide();
+        patterns.extend(self.read(moved, sources, inputs, &mut rebuilt));
+        for pattern in patterns {
+            self.rebuild(pattern, inputs, &mut rebuilt);
+        }
+        rebuilt
+    }
+
+    /// Rebuilds the parts of the `objects` themselves, and returns the host patterns that must be merged again.
+    fn read(
+        &mut self,
+        mut objects: BTreeSet<PartKey>,
+        sources: Option<&Sources>,
+        inputs: &Inputs,
+        rebuilt: &mut Rebuilt,
+    ) -> BTreeSet<String> {
         let needs_gateways = objects
             .iter()
             .any(|key| !matches!(key, PartKey::Ingress(_) | PartKey::TlsPolicy(_)));
@@ -187,11 +221,11 @@ impl Routes {
         let is_default_stale = old_default
             .as_ref()
             .is_some_and(|it| has_stale_guards(it, &objects));
-        let mut rebuilt = Rebuilt::default();
         let mut patterns = BTreeSet::new();
         for key in objects {
-            let part = sources.and_then(|sources| match &key {
-                PartKey::Ingress(name) => ingresses::part(&sources.ingress(name)?, inputs),
+            let is_cut = self.budget.shares.is_cut(&key);
+            let mut part = sources.and_then(|sources| match &key {
+                PartKey::Ingress(name) => ingresses::part(&sources.ingress(name)?, inputs, is_cut),
                 PartKey::Gateways => Some(gateways::listeners(&gateways, &inputs.settings)),
                 PartKey::Route(kind, name) => Some(gateways::route(
                     &sources.route(*kind, name)?,
@@ -199,6 +233,7 @@ impl Routes {
                     &gateways,
                     &grants,
                     &inputs.settings,
+                    is_cut,
                 )),
                 PartKey::TlsPolicy(name) => {
                     Some(gateways::policy(&*sources.tls_policies.get_named(name)?))
@@ -206,23 +241,22 @@ impl Routes {
                 PartKey::Settings => Some(settings(sources.settings.list().first()?)),
                 PartKey::Pattern(_) => None,
             });
+            let claim = part.as_mut().and_then(|part| part.claim.take());
+            self.budget.shares.set(&key, claim);
             patterns.extend(self.set_patterns(&key, part.as_ref()));
             let default = part
                 .as_ref()
                 .filter(|it| it.has_default)
                 .map(|it| it.created.clone());
             self.defaults.set(&key, default);
-            self.replace(key, part, &mut rebuilt);
+            self.replace(key, part, rebuilt);
         }
         let new_default = self.oldest_default().map(|it| Arc::as_ptr(&it.ingress));
         if is_default_stale || old_default.as_ref().map(Arc::as_ptr) != new_default {
             patterns.extend(self.patterns.by_value().keys().cloned());
             patterns.insert(String::new());
         }
-        for pattern in patterns {
-            self.rebuild(pattern, inputs, &mut rebuilt);
-        }
-        rebuilt
+        patterns
     }
 
     fn rebuild(&mut self, pattern: String, inputs: &Inputs, rebuilt: &mut Rebuilt) {
@@ -423,14 +457,14 @@ pub fn review(
         mut warnings,
         hosts,
         ..
-    }) = ingresses::part(ingress, &inputs)
+    }) = ingresses::part(ingress, &inputs, false)
     else {
         return Vec::new();
     };
     let others = served
         .iter()
         .filter(|other| ingresses::hosts(other).any(|it| hosts.contains_key(it)));
-    let others = Vec::from_iter(others.filter_map(|other| ingresses::part(other, &inputs)));
+    let others = Vec::from_iter(others.filter_map(|other| ingresses::part(other, &inputs, false)));
     for host in hosts.keys() {
         let rivals = others.iter().filter(|it| it.hosts.contains_key(host));
         let rivals = rivals.filter_map(|it| it.ingress.as_deref());

@@ -1,4 +1,5 @@
-//! Limits on what the NetworkPolicies of one namespace may cost on one node, for each address family. Does no I/O.
+//! Limits on what the NetworkPolicies of each namespace, and of all together, may cost on one node for each address
+//! family. Does no I/O.
 //!
 //! Limits are needed because all namespaces share one policy compiler and one nft transaction, and the rules grow with
 //! addresses times ports. Invariant: work is charged before it is done, and by counts instead of time, so equal
@@ -22,7 +23,7 @@ const ITEMS_MAX: usize = 20_000;
 /// The steps of work that turning one namespace's NetworkPolicies into rules may take on one node. A step is about one
 /// comparison of a label, and 1,000 policies with one peer each need 60,000.
 ///
-/// Beyond this limit, the namespace's policies allow nothing on that node, and its proxy logs a warning.
+/// Beyond this limit, the namespace's policies allow nothing on that node, and it gets the event `PoliciesTooLarge`.
 ///
 /// The limit amounts to a second or two.
 const STEPS_MAX: usize = 50_000_000;
@@ -32,7 +33,7 @@ pub const ENTRY_STEPS: usize = 25;
 /// The number of selected peers times ports in one namespace's NetworkPolicies, summed over each different set of
 /// policies that the pods of one node have. CIDRs count more: about 20,000 pairs of CIDR and port fit.
 ///
-/// Beyond this limit, the namespace's policies allow nothing on that node, and its proxy logs a warning.
+/// Beyond this limit, the namespace's policies allow nothing on that node, and it gets the event `PoliciesTooLarge`.
 ///
 /// The unit is one element of an nftables hash set. `nft` must load the elements, together with those of other
 /// namespaces, within seconds.
@@ -40,9 +41,15 @@ const ELEMENTS_MAX: usize = 500_000;
 /// How many hash set elements each prefix of an address or port range is charged as. Ranges cost more because the
 /// kernel copies an interval set as it grows. A full budget allows about 20,000 pairs of CIDR and port.
 pub const PREFIX_ELEMENTS: usize = 8;
+/// The steps and set elements that the NetworkPolicies of all namespaces together may take on one node, as a multiple of
+/// the limits for one namespace.
+///
+/// Beyond this limit, the policies of the namespaces that need most allow nothing on that node, and those namespaces get
+/// the event `PoliciesTooLarge`.
+const FULL_BUDGETS_MAX: usize = 4;
 
 /// The steps of work and the nftables set elements that compiling a namespace's NetworkPolicies may still use.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
     pub steps: usize,
     pub elements: usize,
@@ -63,6 +70,46 @@ impl Budget {
         let cost = count.max(1).saturating_mul(steps.max(1));
         self.steps = self.steps.checked_sub(cost).ok_or(OverBudget)?;
         Ok(())
+    }
+
+    /// Runs `compile` for each of `namespaces` within the node's budget, of which one namespace gets at most `self`.
+    /// Returns the results in the same order.
+    ///
+    /// Each namespace first gets an equal part. Those that need more try once again, with an equal part of what the
+    /// others have left.
+    pub fn divide<N, T>(
+        &self,
+        namespaces: &[N],
+        compile: impl Fn(&N, &mut Self) -> Result<T, OverBudget>,
+    ) -> Vec<Result<T, OverBudget>> {
+        let mut results = Vec::from_iter(namespaces.iter().map(|_| Err(OverBudget)));
+        let mut steps_left = self.steps * FULL_BUDGETS_MAX;
+        let mut elements_left = self.elements * FULL_BUDGETS_MAX;
+        let mut tried = None;
+        for _ in 0..2 {
+            let waiting = results
+                .iter()
+                .filter(|result| result.is_err())
+                .count()
+                .max(1);
+            let part = Self {
+                steps: self.steps.min(steps_left / waiting),
+                elements: self.elements.min(elements_left / waiting),
+            };
+            if tried.replace(part.clone()).as_ref() == Some(&part) {
+                break;
+            }
+            let all = namespaces.iter().zip(&mut results);
+            for (namespace, result) in all.filter(|(_, result)| result.is_err()) {
+                let mut rest = part.clone();
+                *result = compile(namespace, &mut rest);
+                if result.is_ok() {
+                    steps_left -= part.steps - rest.steps;
+                    elements_left -= part.elements - rest.elements;
+                }
+            }
+        }
+        results
     }
 
     /// Charges for set elements that the kernel has to hold.
@@ -138,6 +185,29 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_namespaces_that_need_most_are_cut_when_all_together_need_too_much() {
+        let full = Budget {
+            steps: 100,
+            elements: 100,
+        };
+        for (demands, cut) in [
+            (vec![100; 4], 0),
+            (vec![101, 1], 1),
+            ([vec![100; 3], vec![5; 20]].concat(), 0),
+            ([vec![100; 4], vec![5; 20]].concat(), 4),
+            ([vec![100; 2], vec![50; 4], vec![1; 20]].concat(), 2),
+        ] {
+            let by_elements = full.divide(&demands, |demand, budget| budget.store(*demand));
+            let by_steps = full.divide(&demands, |demand, budget| budget.work(*demand, 1));
+            let expected = Vec::from_iter((0..demands.len()).map(|index| index < cut));
+            for results in [by_elements, by_steps] {
+                let found = Vec::from_iter(results.iter().map(Result::is_err));
+                assert_eq!(found, expected, "{demands:?}");
+            }
+        }
+    }
 
     #[test]
     fn each_cidr_of_a_peer_counts_as_an_item() {

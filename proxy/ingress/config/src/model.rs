@@ -6,6 +6,7 @@
 //! Sharing it through an `Arc` would not do, because serialization sends a copy for each reference.
 
 mod budget;
+mod pattern;
 mod route;
 mod settings;
 
@@ -18,9 +19,10 @@ use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
 pub use self::budget::Budget;
+pub use self::pattern::{COMPILED, CompiledMemory, Pattern};
 pub use self::route::{
     Access, Action, AuthBackend, BasicAuth, Canary, ExternalAuth, Filters, Forward, Limits, Match,
-    Mirror, Pattern, RateLimit, Route, Source, Target, Text,
+    Mirror, RateLimit, Route, Source, Target, Text,
 };
 pub use self::settings::Settings;
 use crate::htpasswd::Users;

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use corten_api::rules::gateway::objects::PathFilter;
-use regex_automata::meta::Regex;
+use regex_automata::util::captures::Captures;
 
 /// The number of regular expression capture groups that a rewrite can use: the whole match, and `$1` to `$9`.
 const GROUPS_MAX: usize = 10;
@@ -41,16 +41,13 @@ pub fn rewrite(path: &str, matched: usize, filter: &PathFilter) -> Option<String
     })
 }
 
-/// The parts of a request's `path` that the capture groups of `regex` match. The expression is matched against the
-/// percent-decoded path, but each part is returned as the client has encoded it.
-pub fn groups<'a>(path: &'a str, regex: &Regex) -> Vec<&'a str> {
+/// The parts of a request's `path` that the capture groups of a regular expression have matched. `captures` are from a
+/// match of the percent-decoded path, but each part is returned as the client has encoded it.
+pub fn groups<'a>(path: &'a str, captures: &Captures) -> Vec<&'a str> {
     let offsets: Vec<_> = merged(path)
         .map(|(offset, _)| offset)
         .chain([path.len()])
         .collect();
-    let decoded = decode(path);
-    let mut captures = regex.create_captures();
-    regex.captures(&decoded[..], &mut captures);
     let all = captures.iter().take(GROUPS_MAX);
     all.map(|group| {
         group

@@ -46,6 +46,10 @@ pub(super) struct Passwords {
 }
 
 impl Default for Passwords {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a request waits for its namespace's permit before the shared one"
+    )]
     fn default() -> Self {
         Self {
             verified: Cache::new(VERIFIED_MAX),
@@ -128,6 +132,10 @@ pub(super) async fn check(
 }
 
 impl Passwords {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a request waits for its namespace's permit before the shared one"
+    )]
     async fn check(
         &self,
         basic: &BasicAuth,

@@ -17,7 +17,6 @@ use corten_base::tls::external::{self, Bundle, Trust};
 use corten_ingress_config::model::{self, Protocol, Verification};
 use http::{Request, Response};
 use http_body::Body;
-use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
@@ -34,6 +33,7 @@ use super::body::RequestBody;
 use super::connection::{HEADER_BYTES_MAX, set_options};
 use super::failures::Fault;
 use super::loops::TlsHop;
+use super::meter::{Frames, Holder, Meter, MeteredBody, MeteredStream, Meters, OpenRequest};
 use super::target::Escaped;
 
 /// How long an idle connection to a backend stays in the pool. Node.js and Apache close idle connections after 5 s. A
@@ -68,24 +68,40 @@ struct Endpoint {
     /// Idle HTTP/1.1 connections, or all HTTP/2 connections, with the time of their last use.
     pool: Mutex<Vec<(Instant, Sender)>>,
     denied: Shutdown,
+    meters: Arc<Meters>,
+    holder: Holder,
 }
 
 enum Sender {
     Http1(http1::SendRequest<RequestBody>),
     /// An HTTP/2 connection that requests share. The `Arc`'s reference count is one more than the number of open
     /// streams.
-    Http2(Arc<http2::SendRequest<RequestBody>>),
+    Http2(Arc<Shared>),
+}
+
+/// An HTTP/2 connection to a backend. Only these are metered, because an HTTP/1.1 connection has fixed buffers and serves
+/// one request, which the meter of its client counts.
+struct Shared {
+    sender: http2::SendRequest<RequestBody>,
+    meter: Arc<Meter>,
 }
 
 /// A connection in use by one request. Dropping it returns the connection to the pool.
 pub(super) struct Lease {
     endpoint: Arc<Endpoint>,
     sender: Option<Sender>,
+    request: Option<OpenRequest>,
 }
 
 impl Backend {
     /// Builds a backend from its spec. Endpoints that the `old` version of the backend has too keep their connections.
-    pub(super) fn new(spec: &model::Backend, roots: Vec<Arc<Bundle>>, old: Option<&Self>) -> Self {
+    pub(super) fn new(
+        spec: &model::Backend,
+        roots: Vec<Arc<Bundle>>,
+        old: Option<&Self>,
+        meters: &Arc<Meters>,
+        holder: &Holder,
+    ) -> Self {
         let mut known = HashMap::new();
         for endpoint in old.iter().flat_map(|old| &old.endpoints) {
             if spec.denied.contains(&endpoint.spec.address) {
@@ -106,6 +122,8 @@ impl Backend {
                     roots: roots.clone(),
                     pool: Mutex::default(),
                     denied: Shutdown::new(),
+                    meters: Arc::clone(meters),
+                    holder: holder.clone(),
                 })
             };
             known.remove(&(spec, protocol)).unwrap_or_else(new)
@@ -124,7 +142,7 @@ impl Backend {
         &self,
         mut request: Request<RequestBody>,
         connect: Duration,
-    ) -> Result<(Response<Incoming>, Lease), Fault> {
+    ) -> Result<(Response<MeteredBody>, Lease), Fault> {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         let mut index = first
             .checked_rem(self.endpoints.len())
@@ -207,6 +225,7 @@ impl Backend {
                         Lease {
                             endpoint: Arc::clone(endpoint),
                             sender: None,
+                            request: None,
                         },
                     ));
                 }
@@ -259,6 +278,7 @@ impl Endpoint {
         Lease {
             endpoint: Arc::clone(self),
             sender: Some(sender),
+            request: None,
         }
     }
 
@@ -324,11 +344,10 @@ impl Endpoint {
     }
 
     async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Sender, Failure> {
-        let stream = TokioIo::new(stream);
         if !self.protocol.http2 {
             let (sender, connection) = http1::Builder::new()
                 .max_buf_size(HEADER_BYTES_MAX as usize)
-                .handshake(stream)
+                .handshake(TokioIo::new(stream))
                 .await?;
             spawn(
                 "backend",
@@ -337,6 +356,12 @@ impl Endpoint {
             );
             return Ok(Sender::Http1(sender));
         }
+        let meter = self.meters.add(self.holder.clone());
+        let stream = TokioIo::new(MeteredStream::new(
+            stream,
+            Frames::AT_FRAME,
+            Arc::clone(&meter),
+        ));
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .max_header_list_size(HEADER_BYTES_MAX)
             .max_send_buf_size(STREAM_WINDOW as usize)
@@ -345,7 +370,7 @@ impl Endpoint {
             .handshake(stream)
             .await?;
         spawn("backend", TaskKind::Connection, Box::pin(connection));
-        let sender = Arc::new(sender);
+        let sender = Arc::new(Shared { sender, meter });
         self.pool
             .lock()
             .push((Instant::now(), Sender::Http2(Arc::clone(&sender))));
@@ -357,7 +382,7 @@ impl Sender {
     fn is_closed(&self) -> bool {
         match self {
             Self::Http1(sender) => sender.is_closed(),
-            Self::Http2(sender) => sender.is_closed(),
+            Self::Http2(shared) => shared.sender.is_closed(),
         }
     }
 }
@@ -375,17 +400,19 @@ impl Lease {
     async fn send(
         &mut self,
         request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+    ) -> Result<Response<MeteredBody>, TrySendError<Request<RequestBody>>> {
         match self
             .sender
             .as_mut()
             .expect("it is set before the first request")
         {
-            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http1(sender) => Ok(sender
+                .try_send_request(request)
+                .await?
+                .map(MeteredBody::Plain)),
             Sender::Http2(shared) => {
-                let result = http2::SendRequest::clone(shared)
-                    .try_send_request(request)
-                    .await;
+                self.request = Some(shared.meter.open_request());
+                let result = shared.sender.clone().try_send_request(request).await;
                 if result.is_err() {
                     // A failed HTTP/2 connection leaves the pool. After a GOAWAY it stays open for its old streams, but
                     // accepts no new streams.
@@ -394,7 +421,7 @@ impl Lease {
                         |(_, it)| !matches!(it, Sender::Http2(it) if Arc::ptr_eq(it, shared)),
                     );
                 }
-                result
+                Ok(result?.map(|body| shared.meter.body(body, true)))
             }
         }
     }

@@ -10,12 +10,12 @@ use corten_base::process::Failure;
 use corten_ingress_config::model::Limits;
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::backend::Lease;
 use super::connection::InFlight;
+use super::meter::MeteredBody;
 use super::mirror;
 use super::small_frames::SmallFrames;
 
@@ -25,7 +25,12 @@ type NextFrame = Poll<Option<Result<Frame<Bytes>, Failure>>>;
 pub(super) enum RequestBody {
     #[default]
     Empty,
-    Client(Incoming, Arc<Mutex<Upload>>, Vec<mirror::Feed>, SmallFrames),
+    Client(
+        MeteredBody,
+        Arc<Mutex<Upload>>,
+        Vec<mirror::Feed>,
+        SmallFrames,
+    ),
     Mirror(mirror::Copy, SmallFrames),
 }
 
@@ -47,7 +52,7 @@ pub(super) struct ResponseBody {
 
 pub(super) enum Content {
     Text(Bytes),
-    Backend(Incoming, Lease),
+    Backend(MeteredBody, Lease),
 }
 
 impl Default for Content {
@@ -57,7 +62,7 @@ impl Default for Content {
 }
 
 impl RequestBody {
-    pub(super) fn new(body: Incoming, limits: Limits, mirrors: Vec<mirror::Feed>) -> Self {
+    pub(super) fn new(body: MeteredBody, limits: Limits, mirrors: Vec<mirror::Feed>) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
@@ -158,10 +163,14 @@ impl Body for ResponseBody {
             Content::Backend(_, lease) if lease.denied().is_triggered() => {
                 Poll::Ready(Some(Err("denied by a NetworkPolicy".into())))
             }
-            Content::Backend(body, _) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            Content::Backend(body, _) => Pin::new(body).poll_frame(cx),
         };
-        if let (Some(entry), Poll::Ready(Some(Ok(frame)))) = (&mut self.in_flight.entry, &frame) {
-            entry.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
+        if let Poll::Ready(Some(Ok(frame))) = &frame {
+            let length = frame.data_ref().map_or(0, Bytes::len);
+            self.in_flight.client.meter.add_unsent(length);
+            if let Some(entry) = &mut self.in_flight.entry {
+                entry.bytes += length as u64;
+            }
         }
         self.in_flight.set_blocked(frame.is_ready());
         frame.map_ok(|it| it.map_data(|data| self.small.count(data)))

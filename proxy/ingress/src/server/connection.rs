@@ -31,6 +31,7 @@ use tokio_rustls::server::StartHandshake;
 
 use super::access_log::Entry;
 use super::backend::Stream;
+use super::meter::{Frames, Holder, Meter, MeteredStream, OpenRequest};
 use super::origin::is_within;
 use super::rate_limit::Slot;
 use super::target::{Escaping, Originals};
@@ -103,6 +104,7 @@ pub(super) struct Client {
     /// Whether the connection is new, or bytes have arrived since the last response. Either way the headers of a
     /// request are expected, and the header timeout applies.
     awaits_headers: AtomicBool,
+    pub(super) meter: Arc<Meter>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -121,6 +123,7 @@ pub(super) struct InFlight {
     /// socket.
     pub(super) permit: Option<Result<OwnedSemaphorePermit, TryAcquireError>>,
     is_blocked: bool,
+    _open: OpenRequest,
 }
 
 /// Wraps a client's stream, and sets the client's `awaits_headers` whenever bytes arrive.
@@ -193,6 +196,7 @@ impl InFlight {
             fault: None,
             permit,
             is_blocked: false,
+            _open: client.meter.open_request(),
         }
     }
 
@@ -280,6 +284,7 @@ async fn start(
             .ok()??;
     }
     let mut client = Client {
+        meter: port.state.meters.add(Holder::client(address)),
         port,
         frontend,
         port_header: frontend.port.into(),
@@ -303,7 +308,10 @@ async fn start(
         .ok()??
     {
         (stream, None) => serve(stream, client).await,
-        (stream, Some(tunnel)) => drop(Box::pin(tunnel.run(stream, &client)).await),
+        (stream, Some(tunnel)) => {
+            let stream = MeteredStream::new(stream, Frames::NotHttp2, Arc::clone(&client.meter));
+            Box::pin(tunnel.run(Box::new(stream), &client)).await;
+        }
     }
     Some(())
 }
@@ -359,8 +367,14 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, cli
     let originals = Arc::<Originals>::default();
     let service = service_fn(|mut request: http::Request<_>| {
         originals.attach(&mut request);
-        forward::respond(InFlight::begin(&client, request.version()), request)
+        let in_flight = InFlight::begin(&client, request.version());
+        let is_http2 = request.version() == http::Version::HTTP_2;
+        forward::respond(
+            in_flight,
+            request.map(|body| client.meter.body(body, is_http2)),
+        )
     });
+    let stream = MeteredStream::new(stream, Frames::OF_CLIENT, Arc::clone(&client.meter));
     let stream = Observed(stream, Arc::clone(&client));
     let stream = TokioIo::new(Escaping::new(stream, Arc::clone(&originals)));
     let mut connection = pin!(

@@ -19,7 +19,6 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
 };
 use http_body::Body;
-use hyper::body::Incoming;
 use jiff::fmt::rfc2822::DateTimePrinter;
 
 use super::access_log::Entry;
@@ -28,6 +27,7 @@ use super::body::{Content, RequestBody, ResponseBody};
 use super::connection::InFlight;
 use super::exchange::Exchange;
 use super::failures::{Outcome, is_failure_of_pod};
+use super::meter::MeteredBody;
 use super::origin::Origin;
 use super::{access, filters, headers, loops};
 
@@ -50,7 +50,7 @@ struct Routed<'a> {
 
 pub(super) async fn respond(
     mut in_flight: InFlight,
-    request: Request<Incoming>,
+    request: Request<MeteredBody>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let (head, body) = request.into_parts();
     let is_http1 = head.version != Version::HTTP_2;
@@ -147,7 +147,7 @@ fn add_date(response: &mut Response<Content>) {
 async fn serve(
     in_flight: &mut InFlight,
     mut head: Parts,
-    body: Incoming,
+    body: MeteredBody,
     uri: &Uri,
 ) -> Result<Response<Content>, Reply> {
     if head.method == Method::CONNECT {
@@ -279,7 +279,7 @@ impl Routed<'_> {
     async fn prepare(
         &self,
         head: &mut Parts,
-        body: Incoming,
+        body: MeteredBody,
         added: &mut HeaderMap,
     ) -> Result<(Exchange, RequestBody), Reply> {
         let origin = self.origin;
@@ -416,8 +416,10 @@ fn expand(
     head: &Parts,
 ) -> Result<String, StatusCode> {
     let mut values = origin.values(head);
-    if let Some(regex) = route.matches.regex.as_ref().and_then(|it| it.compiled()) {
-        values.groups = path::groups(head.uri.path(), regex);
+    if let Some(regex) = &route.matches.regex
+        && let Some(captures) = regex.captures(&path::decode(head.uri.path()))
+    {
+        values.groups = path::groups(head.uri.path(), &captures);
     }
     template.expand(&values)
 }

@@ -37,6 +37,10 @@ pub(super) struct Feed(mpsc::Sender<Chunk>, Arc<Semaphore>);
 pub(super) struct Copy(mpsc::Receiver<Chunk>);
 
 impl Default for Budget {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "nobody waits: a copy that finds no room is not sent"
+    )]
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(BUDGET_BYTES)))
     }

@@ -31,6 +31,7 @@ struct Queued {
 
 impl SmallFrames {
     /// Ready when the body may read another frame, because few enough of its small frames are still queued.
+    #[expect(clippy::disallowed_methods, reason = "the permits belong to one body")]
     pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.seen == UNCOUNTED && self.next.is_none() {
             let new = || PollSemaphore::new(Arc::new(Semaphore::new(QUEUED_MAX)));

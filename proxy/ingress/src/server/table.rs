@@ -15,6 +15,7 @@ use http::request::Parts;
 use imbl::HashMap;
 
 use super::backend::Backend;
+use super::meter::{Holder, Meters};
 use super::tls::KeyPair;
 
 /// The length of the path of one request to the ingress, without its query.
@@ -45,7 +46,7 @@ struct Hosts {
 }
 
 impl Table {
-    pub(super) fn updated(&self, update: Update) -> Self {
+    pub(super) fn updated(&self, update: Update, meters: &Arc<Meters>) -> Self {
         let mut new = if update.is_complete {
             Self::default()
         } else {
@@ -82,6 +83,8 @@ impl Table {
                     keys.filter_map(|it| new.ca_bundles.get(it).cloned())
                         .collect(),
                     self.backends.get(&key).map(Arc::as_ref),
+                    meters,
+                    &holder_of(&key),
                 ))
             });
             set(&mut new.backends, key, backend);
@@ -109,6 +112,14 @@ impl Table {
             }
         }
         new
+    }
+
+    /// The routes of all hosts.
+    pub(super) fn all_routes(&self) -> impl Iterator<Item = &Route> {
+        let frontends = self.frontends.values();
+        let hosts =
+            frontends.flat_map(|hosts| hosts.by_pattern.values().chain(hosts.by_parent.values()));
+        hosts.flat_map(|host| &host.routes).map(Arc::as_ref)
     }
 
     /// The route for a request. `host` is in lower case and `path` is decoded.
@@ -254,6 +265,11 @@ impl Hosts {
             .chain(wildcard)
             .chain(others)
     }
+}
+
+/// Whom the connections to a backend are charged to. A backend's key begins with its namespace and a slash.
+fn holder_of(key: &str) -> Holder {
+    Holder::Namespace(key.split('/').next().unwrap_or_default().into())
 }
 
 fn is_tunnel(route: &Route) -> bool {

@@ -348,33 +348,6 @@ fn the_rules_computed_for_a_change_do_not_grow_with_the_services() {
     }
 }
 
-#[test]
-fn affinity_sets_are_limited_for_each_namespace() {
-    let mut model = IndexedModel::default();
-    let endpoints = Vec::from_iter(1..=250_u8);
-    // `update` gives the Service `id` this number of ports, and returns how many of them have affinity.
-    let mut update = |id: u8, ports: usize| {
-        let service = format!("s{id}");
-        let ports = (0..ports).map(|number| {
-            let mut key = name(&service);
-            let mut made = port(id, &endpoints);
-            (key.port, made.affinity_seconds) = (number.to_string(), Some(60));
-            (key, made)
-        });
-        let part = model.update(&only(&service), ports.collect());
-        part.after
-            .values()
-            .filter_map(|it| it.affinity_seconds)
-            .count()
-    };
-    assert_eq!(update(20, 11), 0);
-    assert_eq!(update(21, 4), 4);
-    assert_eq!(update(22, 6), 6);
-    assert_eq!(update(26, 1), 0);
-    assert_eq!(update(21, 3), 3);
-    assert_eq!(update(26, 1), 1);
-}
-
 proptest! {
     /// Applying only the diffs of the affected Service ports gives the same rules as a full rebuild, even when Services
     /// compete for three addresses and for node ports.

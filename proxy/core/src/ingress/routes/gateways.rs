@@ -17,13 +17,15 @@ use corten_client::ObjectName;
 use corten_client::object::reference;
 use corten_ingress_config::model::encoded_bytes;
 use corten_ingress_config::model::{Action, Frontend, Match, Route, Settings, Source};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::backends::Use;
 use super::rules::{self, Builder};
-use super::{Need, Owner, Part, RANK_DEFAULT, rank, source_of};
+use super::{Need, Owner, Part, RANK_DEFAULT, budget, rank, source_of};
 use crate::ingress::inputs::Content;
 use crate::ingress::sources::Sources;
 use crate::services::addresses::addresses;
+use crate::shares::Claim;
 
 /// The size of one Gateway API route's rules, where each match counts once for each of the route's hosts and listeners.
 ///
@@ -147,6 +149,7 @@ pub(super) fn route(
     gateways: &[Resolved<'_>],
     grants: &[Arc<ReferenceGrant>],
     settings: &Settings,
+    is_cut: bool,
 ) -> Part {
     let meta = route.metadata();
     let spec = route.spec();
@@ -165,11 +168,7 @@ pub(super) fn route(
             .collect(),
         ..Part::default()
     };
-    let owner = Arc::new(match route {
-        GatewayRoute::Http(it) => reference(&**it),
-        GatewayRoute::Grpc(it) => reference(&**it),
-        GatewayRoute::Tls(it) => reference(&**it),
-    });
+    let owner = owner_of(route);
     let namespace = sources.namespaces.get("", meta.namespace());
     let labels = namespace
         .as_ref()
@@ -214,23 +213,42 @@ pub(super) fn route(
             }
         }
     }
-    within_limit(part, &owner)
+    within_limits(part, &owner, meta, is_cut)
 }
 
-fn within_limit(mut part: Part, owner: &Owner) -> Part {
+fn owner_of(route: &GatewayRoute) -> Owner {
+    Arc::new(match route {
+        GatewayRoute::Http(route) => reference(&**route),
+        GatewayRoute::Grpc(route) => reference(&**route),
+        GatewayRoute::Tls(route) => reference(&**route),
+    })
+}
+
+/// Notes what a route's `part` asks of the budget for all routes. Removes the part's routes if they are too large, or if
+/// `is_cut` says that the budget has no room for them.
+fn within_limits(mut part: Part, owner: &Owner, metadata: &ObjectMeta, is_cut: bool) -> Part {
     let hosts = part.hosts.values().flat_map(BTreeMap::values);
     let mut bytes = 0;
+    let mut overhead = 0;
     let is_too_large = hosts.flat_map(|(_, routes)| routes).any(|(_, route)| {
         bytes += encoded_bytes(route);
+        overhead += budget::ROUTE_BYTES + route.patterns().count() * budget::REGEX_BYTES;
         bytes > ROUTE_BYTES_MAX
     });
     if is_too_large {
-        part.hosts.clear();
-        part.services.clear();
-        part.needs.clear();
         let why = "the route is not served: its rules are too large for so many hosts and listeners; split it";
         part.warn(owner, "RouteTooLarge", why.to_owned());
+    } else {
+        part.claim = Some(Claim::new(metadata, bytes + overhead));
+        if !is_cut {
+            return part;
+        }
+        let why = format!("the route is not served: it has {}", budget::EXCESS);
+        part.warn(owner, budget::REASON, why);
     }
+    part.hosts.clear();
+    part.services.clear();
+    part.needs.clear();
     part
 }
 

@@ -18,8 +18,9 @@ use k8s_openapi::api::networking::v1::{
 
 use super::annotations::Annotations;
 use super::backends::{ServiceRef, Use};
-use super::{Need, Owner, Part, RANK_DEFAULT, paths, rank, source_of};
+use super::{Need, Owner, Part, RANK_DEFAULT, budget, paths, rank, source_of};
 use crate::ingress::inputs::{Content, Inputs};
+use crate::shares::Claim;
 
 /// The path prefix of ACME HTTP-01 challenges, for which routes require neither TLS nor authentication. A certificate
 /// authority fetches it over plain HTTP, before the host has its certificate.
@@ -98,8 +99,8 @@ struct Merge<'a> {
 }
 
 /// Builds the part of the route table for one Ingress: everything that does not depend on other Ingresses, and the host
-/// patterns that the Ingress touches. `None` if it has no spec.
-pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
+/// patterns that the Ingress touches. `None` if it has no spec. `is_cut` says that the budget has no room for it.
+pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs, is_cut: bool) -> Option<Part> {
     let source = Source::new(ingress)?;
     let mut part = Part::default();
     let owner = &source.owner;
@@ -108,12 +109,15 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
         part.warn(owner, "UnsupportedAnnotation", error.clone());
     }
     let mut patterns = Vec::from_iter(source.hosts());
-    if let Some((reason, what)) = source.excess(&inputs.certificates) {
-        part.warn(
-            owner,
-            reason,
-            format!("the Ingress is not served: it has {what}"),
-        );
+    let cost = source.cost(&inputs.certificates);
+    part.claim = cost
+        .as_ref()
+        .ok()
+        .map(|cost| Claim::new(&ingress.metadata, *cost));
+    let cut = is_cut.then(|| (budget::REASON, budget::EXCESS.to_owned()));
+    if let Some((reason, what)) = cost.err().or(cut) {
+        let why = format!("the Ingress is not served: it has {what}");
+        part.warn(owner, reason, why);
         if annotations.is_restricted() && !annotations.is_canary {
             close(&source, &mut part, inputs);
         }
@@ -272,9 +276,9 @@ impl Source {
         spec.expect("an Ingress without a spec is not parsed")
     }
 
-    /// Checks the Ingress against the size limits. For the first limit that it exceeds, returns the reason of the
-    /// warning event and a description of what it has too much of.
-    fn excess(&self, certificates: &Certificates) -> Option<(&'static str, String)> {
+    /// What the Ingress asks of the budget for all routes, in bytes. If it exceeds one of the limits for a single Ingress,
+    /// returns the reason of the warning event and a description of what it has too much of.
+    fn cost(&self, certificates: &Certificates) -> Result<usize, (&'static str, String)> {
         let secured = self.spec().tls.iter().flatten();
         let secured: usize = secured
             .map(|tls| self.tls_names(tls, certificates).len().max(1))
@@ -288,7 +292,8 @@ impl Source {
         let has_pattern = matches!(self.annotations.canary.header_value, Some(Text::Regex(_)));
         let regexes = all
             .iter()
-            .filter(|it| has_pattern || paths::has_operator(it) || self.annotations.uses_regex(it));
+            .filter(|it| has_pattern || paths::has_operator(it) || self.annotations.uses_regex(it))
+            .count();
         let hosts = self.hosts().count().max(secured);
         let secrets = BTreeSet::from_iter(secrets_of(&self.ingress)).len();
         let limits = [
@@ -296,15 +301,17 @@ impl Source {
             (secrets, SECRETS_MAX, "TooManySecrets", "TLS Secrets"),
             (all.len(), PATHS_MAX, "TooManyPaths", "paths"),
             (longest, PATH_BYTES_MAX, "PathTooLong", "bytes in a path"),
-            (
-                regexes.count(),
-                REGEXES_MAX,
-                "TooManyPaths",
-                "regular expressions",
-            ),
+            (regexes, REGEXES_MAX, "TooManyPaths", "regular expressions"),
         ];
-        let (_, max, reason, what) = limits.into_iter().find(|it| it.0 > it.1)?;
-        Some((reason, format!("more than {max} {what}")))
+        if let Some((_, max, reason, what)) = limits.into_iter().find(|limit| limit.0 > limit.1) {
+            return Err((reason, format!("more than {max} {what}")));
+        }
+        // A host without paths costs as much as one path. Each route exists twice, for HTTP and for HTTPS.
+        let routes = all.len().max(hosts).max(1);
+        let texts =
+            all.iter().map(|path| path.len()).sum::<usize>() + routes * self.annotations.bytes;
+        let of_one_port = routes * budget::ROUTE_BYTES + texts + regexes * budget::REGEX_BYTES;
+        Ok(2 * of_one_port + secrets * budget::SECRET_BYTES)
     }
 
     /// Whether the Ingress's annotations are small enough for its default backend to be copied into any number of

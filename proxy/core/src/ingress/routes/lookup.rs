@@ -33,7 +33,11 @@ pub fn lookup(
         settings: Arc::new(settings::parse(settings).0),
         ..Inputs::default()
     };
-    let parts = Vec::from_iter(served.iter().filter_map(|it| ingresses::part(it, &inputs)));
+    let parts = Vec::from_iter(
+        served
+            .iter()
+            .filter_map(|it| ingresses::part(it, &inputs, false)),
+    );
     let with_default = parts.iter().find(|it| it.has_default);
     let oldest_default = with_default.and_then(|it| it.ingress.as_deref());
     let wildcard = host

@@ -1,23 +1,14 @@
 //! The model of one ingress route: which requests it matches, who may send them, and what is done with them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::gateway::objects::{CorsFilter, HeaderFilter, UrlFilter};
-use corten_api::rules::ingress::sized_regex;
 use ipnet::IpNet;
-use regex_automata::meta::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::Budget;
+use super::{Budget, Pattern};
 use crate::template::Template;
-
-/// The extra bytes of input that each match of a regular expression is charged for. They cover the compilation, which
-/// happens at the expression's first match.
-const COMPILE_BYTES: usize = 32;
-/// The estimated cost of matching a regular expression is charged once for every this many capture groups. Groups make
-/// a match slower, because finding them copies their offsets at each state of the automaton.
-const GROUPS_PER_STATE: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Route {
@@ -58,16 +49,6 @@ pub struct Match {
 pub enum Text {
     Exact(String),
     Regex(Pattern),
-}
-
-/// A regular expression, compiled at its first use. An invalid one matches nothing.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Pattern {
-    text: String,
-    /// The compiled expression with the size of its automaton in bytes. The inner `None` means that the expression is
-    /// invalid.
-    #[serde(skip)]
-    compiled: OnceLock<Option<(Regex, usize)>>,
 }
 
 /// Who may use a route.
@@ -221,6 +202,25 @@ pub struct Limits {
     pub read: Duration,
 }
 
+impl Route {
+    /// All regular expressions of the route.
+    pub fn patterns(&self) -> impl Iterator<Item = &Pattern> {
+        let canary = match &self.action {
+            Action::Forward(forward) => forward.canary.as_ref(),
+            _ => None,
+        };
+        let fields = self.matches.headers.iter().chain(&self.matches.query);
+        let texts = fields
+            .map(|(_, text)| text)
+            .chain(canary.and_then(|canary| canary.header_value.as_ref()));
+        let of_texts = texts.filter_map(|text| match text {
+            Text::Regex(pattern) => Some(pattern),
+            Text::Exact(_) => None,
+        });
+        self.matches.regex.iter().chain(of_texts)
+    }
+}
+
 impl Match {
     /// Whether a request's percent-decoded `path` matches. A regular expression is charged to `budget`.
     pub fn has_path(&self, path: &[u8], budget: &mut Budget) -> bool {
@@ -281,39 +281,5 @@ impl Text {
             Self::Exact(text) => text.as_bytes() == value,
             Self::Regex(pattern) => pattern.matches(value, budget),
         }
-    }
-}
-
-impl Pattern {
-    pub fn new(text: String) -> Self {
-        Self {
-            text,
-            compiled: OnceLock::new(),
-        }
-    }
-
-    pub fn compiled(&self) -> Option<&Regex> {
-        self.sized().map(|(regex, _)| regex)
-    }
-
-    /// Whether the regular expression matches `value`. Also false if the expression is invalid, or if `budget` does not
-    /// allow the attempt.
-    pub fn matches(&self, value: &[u8], budget: &mut Budget) -> bool {
-        self.sized().is_some_and(|(regex, bytes)| {
-            let steps = bytes * regex.captures_len().div_ceil(GROUPS_PER_STATE);
-            budget.charge(value.len() + COMPILE_BYTES, steps) && regex.is_match(value)
-        })
-    }
-
-    fn sized(&self) -> Option<&(Regex, usize)> {
-        self.compiled
-            .get_or_init(|| sized_regex(&self.text))
-            .as_ref()
-    }
-}
-
-impl PartialEq for Pattern {
-    fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
     }
 }
