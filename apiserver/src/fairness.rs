@@ -4,9 +4,10 @@
 //! waiting) or, if that is disabled, the fixed limits of `max_in_flight`. `tenancy` then says whose request it is.
 //! While the request runs, `compute` charges its CPU time to that tenant, and `turns` makes busy tenants share the CPUs.
 //! While responses are sent, `throttle` limits lists and `yielding` limits busy connections, so that writes keep their
-//! latency. The watch cache paces watchers.
+//! latency. The watch cache paces watchers. `connections` decides who loses a connection when there are too many.
 
 pub(crate) mod compute;
+pub(crate) mod connections;
 pub mod core;
 pub mod max_in_flight;
 pub mod seats;

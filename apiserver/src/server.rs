@@ -16,7 +16,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::limit::{ClientLimit, Permit};
 use corten_base::net::{Io, Listener, Stream};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -31,16 +30,15 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::access::authn::Peer;
 use crate::access::user::User;
+use crate::fairness::connections::{ConnectionSlot, ConnectionTable};
 use crate::server::chain::FilterChain;
 use connection::Connection;
 use drain::Drain;
 
-/// The maximum number of concurrent connections to the API server. Each node has two: one from its node agent and one
-/// from its proxy. Tunnels have a limit of their own.
+/// The number of concurrent connections to an API server. Tunnels have a limit of their own.
+///
+/// Beyond this limit, a new connection closes the oldest one of the namespace, user or address that has the most.
 const CONNECTIONS: usize = 50_000;
-/// The maximum number of concurrent connections from one IP address. It is high because behind a load balancer all
-/// nodes of a cluster have the same address.
-const CONNECTIONS_PER_CLIENT: usize = CONNECTIONS / 2;
 /// How long requests may keep running after the port has closed, if no shutdown delay is configured. Remaining watches
 /// are then closed, and their clients resume on another API server.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -65,18 +63,19 @@ pub async fn serve(
         TaskKind::Critical,
         drain.clone().close_after_delay(),
     );
-    let slots = ClientLimit::new(CONNECTIONS, CONNECTIONS_PER_CLIENT);
+    let slots = ConnectionTable::new(CONNECTIONS);
     let shared = Connections {
         drain,
         ..Connections::new(&chain)
     };
     while let Some((stream, address)) = connections.next().await {
-        let Some(slot) = slots.try_acquire(address.ip()) else {
+        let abort = shared.abort.child();
+        let Some(slot) = slots.admit(address.ip(), abort.clone()) else {
             tracing::warn!(%address, "too many connections; refusing one");
             continue;
         };
         let peer = peer_of(&stream, address, &chain);
-        shared.connect(stream, peer, Some(slot));
+        shared.connect(stream, peer, Some(slot), abort);
     }
     // Draining first sends GOAWAY or `Connection: close`, so that clients move to another API server. Connections that
     // are still open at the deadline are then closed.
@@ -125,7 +124,8 @@ impl Local {
             ..Peer::default()
         };
         if !self.shutdown.is_triggered() {
-            self.shared.connect(server, peer, None);
+            self.shared
+                .connect(server, peer, None, self.shared.abort.child());
         }
         client
     }
@@ -176,16 +176,15 @@ impl Connections {
         }
     }
 
-    /// Serves one connection in a task of its own. `slot` is the connection's permit under the connection limit, and is
-    /// released when the connection ends.
-    fn connect<S>(&self, stream: S, peer: Peer, slot: Option<Permit>)
+    /// Serves one connection in a task of its own. `slot` is its place under the connection limit, and `abort` closes it.
+    fn connect<S>(&self, stream: S, peer: Peer, slot: Option<ConnectionSlot>, abort: Shutdown)
     where
         S: Io + 'static,
     {
-        let connection = Connection::new(&self.chain, peer, self.drain.for_connection());
+        let connection = Connection::new(&self.chain, peer, self.drain.for_connection(), slot);
         // The stream is boxed, because otherwise each future that it is moved through would reserve room for a whole
         // TLS session.
-        let serving = connection.serve(Box::new(stream), self.abort.child(), slot);
+        let serving = connection.serve(Box::new(stream), abort);
         spawn(
             "connection",
             TaskKind::Connection,

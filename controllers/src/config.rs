@@ -87,6 +87,14 @@ pub struct Config {
     /// Leave LoadBalancer Services without a class to another implementation. Default: `false`.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub load_balancer_require_class: Option<bool>,
+    /// Give new ports on the nodes' addresses only to the LoadBalancer Services of `kube-system`, and of namespaces with
+    /// the label `pod-security.kubernetes.io/enforce=privileged`. Other Services need an address pool. Default: `false`.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub load_balancer_restrict_nodes: Option<bool>,
+    /// Remove an endpoint of a Service that has lost its selector when the endpoint's pod gives up its address, and delete
+    /// orphaned EndpointSlices of pods. Upstream keeps them, so they lead to the pods that get those addresses next. Default: `false`.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub prune_leftover_endpoints: Option<bool>,
     /// Run the built-in load balancer for Services of type LoadBalancer. Default: `true`.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub load_balancer: Option<bool>,
@@ -121,6 +129,10 @@ pub struct ValidatedConfig {
     pub leader_elect: bool,
     /// Whether LoadBalancer Services without a class are left alone.
     pub load_balancer_require_class: bool,
+    /// Whether only the LoadBalancer Services of privileged namespaces get new ports on the nodes' addresses.
+    pub load_balancer_restrict_nodes: bool,
+    /// Whether endpoints that no selector keeps up to date end with their pods.
+    pub prune_leftover_endpoints: bool,
     /// Whether the built-in load balancer is switched on.
     pub load_balancer: bool,
     /// Whether the built-in ingress is switched on.
@@ -249,6 +261,8 @@ impl Config {
             },
             signing_duration,
             load_balancer_require_class: self.load_balancer_require_class.unwrap_or(false),
+            load_balancer_restrict_nodes: self.load_balancer_restrict_nodes.unwrap_or(false),
+            prune_leftover_endpoints: self.prune_leftover_endpoints.unwrap_or(false),
             load_balancer: self.load_balancer.unwrap_or(true),
             ingress: self.ingress.unwrap_or(true),
             local_class_of_directories: self.local_class_of_directories.unwrap_or(false),

@@ -5,15 +5,16 @@ mod subsets;
 
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::keys::{LABEL_ENDPOINTS_MANAGED_BY, LABEL_HEADLESS};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::services;
+use crate::services::{self, leftovers};
 use crate::starter::{SUMMARY_PERIOD, Starter};
 
 /// The value of the managed-by label on the Endpoints that this controller writes. The value is upstream's
@@ -30,6 +31,8 @@ pub struct EndpointsController {
     pub pods: Cache<Pod>,
     /// All Endpoints.
     pub endpoints: Cache<Endpoints>,
+    /// Whether endpoints that no selector keeps up to date end when their pods give up their addresses.
+    pub prunes_leftovers: bool,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -37,6 +40,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         services: caches.of(),
         pods: caches.of(),
         endpoints: caches.of(),
+        prunes_leftovers: starter.config.prune_leftover_endpoints,
     };
     let runner = starter
         .runner(controller)
@@ -52,7 +56,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 pub struct View {
     /// The Service; `None` if it is deleted.
     pub service: Option<Arc<Service>>,
-    /// The pods that the Service selects.
+    /// The pods that the Service selects or, if it has no selector, the pods that its Endpoints name.
     pub pods: Vec<Arc<Pod>>,
     /// The existing Endpoints object that has the Service's name, if any.
     pub endpoints: Option<Arc<Endpoints>>,
@@ -66,7 +70,13 @@ impl EndpointsController {
 
     /// Keys to enqueue for a changed pod.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        services::of_pod(&self.services, change)
+        if !self.prunes_leftovers {
+            return services::of_pod(&self.services, change);
+        }
+        let mut keys = leftovers::of_pod(&self.services, change);
+        keys.retain(|key| (self.endpoints.get_named(key)).is_some_and(|found| is_ours(&found)));
+        keys.extend(services::of_pod(&self.services, change));
+        keys
     }
 
     /// Keys to enqueue for changed Endpoints.
@@ -87,7 +97,16 @@ impl Controller for EndpointsController {
         let endpoints = self.endpoints.get_named(key);
         match self.services.get_named(key) {
             Some(service) => {
-                let pods = services::pods_of(&service, &self.pods);
+                let pods = if services::selects_pods(&service) {
+                    services::pods_of(&service, &self.pods)
+                } else {
+                    let subsets = endpoints
+                        .iter()
+                        .flat_map(|found| found.subsets.iter().flatten());
+                    let named = subsets.flat_map(addresses_of);
+                    let named = named.filter_map(|address| address.target_ref.as_ref());
+                    leftovers::named_pods(named, &key.namespace, &self.pods)
+                };
                 View {
                     service: Some(service),
                     pods,
@@ -107,7 +126,12 @@ impl Controller for EndpointsController {
             return Plan::of(ours.map(|endpoints| Action::delete(&**endpoints)));
         };
         if !services::selects_pods(service) {
-            return Plan::nothing();
+            if !self.prunes_leftovers {
+                return Plan::nothing();
+            }
+            let holders = leftovers::Holders::new(service.metadata.namespace(), &view.pods);
+            let ours = view.endpoints.iter().filter(|endpoints| is_ours(endpoints));
+            return Plan::of(ours.filter_map(|endpoints| remove_stale(endpoints, &holders)));
         }
         let found = subsets::of(service, &view.pods);
         let mut wanted = view
@@ -136,10 +160,30 @@ impl Controller for EndpointsController {
         }
         match &view.endpoints {
             None => Plan::of([Action::create(&wanted)]),
-            Some(before) if **before != wanted => Plan::of([Action::update(&wanted)]),
+            Some(before) if **before != wanted => Plan::of([leftovers::update_or_delete(&wanted)]),
             Some(_) => Plan::nothing(),
         }
     }
+}
+
+/// The addresses of `subset`, ready or not.
+fn addresses_of(subset: &EndpointSubset) -> impl Iterator<Item = &EndpointAddress> {
+    let lists = subset.addresses.iter().chain(&subset.not_ready_addresses);
+    lists.flatten()
+}
+
+/// The update that removes from `endpoints` the addresses that their pods have given up. `None` if it has none.
+fn remove_stale(endpoints: &Endpoints, holders: &leftovers::Holders<'_>) -> Option<Action> {
+    let mut wanted = endpoints.clone();
+    wanted.subsets.as_mut()?.retain_mut(|subset| {
+        let lists = subset.addresses.iter_mut();
+        for list in lists.chain(&mut subset.not_ready_addresses) {
+            list.retain(|address| !holders.is_stale(&address.ip, address.target_ref.as_ref()));
+        }
+        // The API refuses a subset without addresses.
+        addresses_of(subset).next().is_some()
+    });
+    (wanted != *endpoints).then(|| Action::update(&wanted))
 }
 
 fn is_ours(endpoints: &Endpoints) -> bool {

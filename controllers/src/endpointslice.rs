@@ -22,7 +22,7 @@ use corten_client::events::EventKind;
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -30,7 +30,7 @@ use crate::names::truncated;
 use crate::node::{BY_NODE, node_of};
 use crate::pods;
 use crate::selection::may_select;
-use crate::services;
+use crate::services::{self, leftovers};
 use crate::starter::{SUMMARY_PERIOD, Starter};
 
 /// The value of the managed-by label on the EndpointSlices that this controller writes. Clients expect upstream's value
@@ -53,6 +53,8 @@ pub struct EndpointSlices {
     pub nodes: Cache<Node>,
     /// All slices, indexed by [`BY_SERVICE`].
     pub slices: Cache<EndpointSlice>,
+    /// Whether endpoints that no selector keeps up to date end when their pods give up their addresses.
+    pub prunes_leftovers: bool,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -61,6 +63,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         pods: caches.of(),
         nodes: caches.of(),
         slices: caches.of().with_index(BY_SERVICE, service_of),
+        prunes_leftovers: starter.config.prune_leftover_endpoints,
     };
     let runner = starter
         .runner(controller)
@@ -104,7 +107,7 @@ fn managed_by(slice: &EndpointSlice, manager: &str) -> Option<ObjectName> {
 pub struct View {
     /// The Service; `None` if it is deleted.
     pub service: Option<Arc<Service>>,
-    /// The pods that the Service selects.
+    /// The pods that the Service selects or, if it has no selector, the pods that its slices name.
     pub pods: Vec<Arc<Pod>>,
     /// The zones of the nodes on which the Service's pods run, by node name.
     pub zones: BTreeMap<String, String>,
@@ -122,7 +125,13 @@ impl EndpointSlices {
 
     /// Keys to enqueue for a changed pod.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        services::of_pod(&self.services, change)
+        if !self.prunes_leftovers {
+            return services::of_pod(&self.services, change);
+        }
+        let mut keys = leftovers::of_pod(&self.services, change);
+        keys.retain(|key| self.slices.count_by_index(BY_SERVICE, &key.to_string()) > 0);
+        keys.extend(services::of_pod(&self.services, change));
+        keys
     }
 
     /// Returns the Services to reconcile when a node changes. A new Node or zone affects the Services of the node's
@@ -176,8 +185,19 @@ impl Controller for EndpointSlices {
     }
 
     fn view(&self, key: &ObjectName) -> View {
-        let Some(service) = self.services.get_named(key) else {
-            return View::default();
+        let slices = self.slices.by_index(BY_SERVICE, &key.to_string());
+        let service = self.services.get_named(key);
+        let Some(service) = service
+            .clone()
+            .filter(|found| services::selects_pods(found))
+        else {
+            let named = slices.iter().flat_map(|slice| targets(slice));
+            return View {
+                service,
+                pods: leftovers::named_pods(named, &key.namespace, &self.pods),
+                slices,
+                ..View::default()
+            };
         };
         let mut pods = services::pods_of(&service, &self.pods);
         // A pod whose Node is gone has nobody to report that it has stopped. Upstream leaves it out too.
@@ -190,7 +210,6 @@ impl Controller for EndpointSlices {
                     .is_none_or(has_node)
             });
         }
-        let slices = self.slices.by_index(BY_SERVICE, &key.to_string());
         let mut zones = BTreeMap::new();
         for name in pods
             .iter()
@@ -210,21 +229,25 @@ impl Controller for EndpointSlices {
     }
 
     fn plan(&self, view: &View, _now: Timestamp) -> Plan {
-        // The garbage collector removes the slices of a deleted Service through their owner reference.
-        let Some(service) = &view.service else {
-            return Plan::nothing();
-        };
-        let external =
-            service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
         let live = view
             .slices
             .iter()
             .filter(|slice| slice.metadata.deletion_timestamp.is_none());
+        // The garbage collector removes the slices of a deleted Service through their owner reference, unless the
+        // deletion has orphaned them.
+        let Some(service) = &view.service else {
+            let orphans = live.filter(|slice| self.prunes_leftovers && is_orphan_with_pods(slice));
+            return Plan::of(orphans.map(|slice| Action::delete(&**slice)));
+        };
+        let external =
+            service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
         if external {
             return Plan::of(live.map(|slice| Action::delete(&**slice)));
         }
         if !services::selects_pods(service) {
-            return Plan::nothing(); // someone else's, or the user's own slices
+            let holders = leftovers::Holders::new(service.metadata.namespace(), &view.pods);
+            let pruned = live.filter(|_| self.prunes_leftovers);
+            return Plan::of(pruned.filter_map(|slice| remove_stale(slice, &holders)));
         }
         let mut plan = Plan::nothing();
         let (mut groups, is_truncated) = endpoint::groups(service, &view.pods, &view.zones);
@@ -237,6 +260,30 @@ impl Controller for EndpointSlices {
         write(placed, &view.slices, &service.metadata, label, &mut plan);
         plan
     }
+}
+
+/// The objects that the endpoints of `slice` refer to.
+fn targets(slice: &EndpointSlice) -> impl Iterator<Item = &ObjectReference> {
+    let endpoints = slice.endpoints.iter().flatten();
+    endpoints.filter_map(|endpoint| endpoint.target_ref.as_ref())
+}
+
+/// Whether `slice` has no owner, and lists a pod of its namespace.
+fn is_orphan_with_pods(slice: &EndpointSlice) -> bool {
+    let namespace = slice.metadata.namespace();
+    let mut owners = slice.metadata.owner_references.iter().flatten();
+    owners.next().is_none()
+        && targets(slice).any(|target| leftovers::pod_name(target, namespace).is_some())
+}
+
+/// The update that removes from `slice` the endpoints whose pods have given up their addresses. `None` if it has none.
+fn remove_stale(slice: &EndpointSlice, holders: &leftovers::Holders<'_>) -> Option<Action> {
+    let mut wanted = slice.clone();
+    wanted.endpoints.as_mut()?.retain(|endpoint| {
+        let mut addresses = endpoint.addresses.iter();
+        !addresses.any(|address| holders.is_stale(address, endpoint.target_ref.as_ref()))
+    });
+    (wanted != *slice).then(|| Action::update(&wanted))
 }
 
 /// A warning event for the `owner` of EndpointSlices, which says that some endpoints were left out of the slices.
@@ -282,7 +329,7 @@ fn write(
     plan.extend(placed.updates.into_iter().filter_map(|mut slice| {
         label(&mut slice.metadata);
         let before = by_name.get(slice.metadata.name()).copied();
-        (before != Some(&slice)).then(|| Action::update(&slice))
+        (before != Some(&slice)).then(|| leftovers::update_or_delete(&slice))
     }));
     plan.extend(placed.deletes.iter().map(Action::delete));
     // Create no EndpointSlices for an owner that is being deleted, because that would race with the garbage collector's

@@ -3,7 +3,7 @@
 //!
 //! Services compete for ports and addresses, so one plan covers all Services, and their status is the only record of
 //! the assignments. Invariant: a Service never loses an address or a port to another Service, unless the API server
-//! allocates that port to the other Service as a node port.
+//! allocates that port to the other Service as a node port. The API server avoids the ports that have been granted.
 
 mod assign;
 mod pool;
@@ -29,7 +29,7 @@ use corten_client::options::ListOptions;
 use corten_client::runner::{Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -44,10 +44,14 @@ use request::{Port, Request};
 const RELEVANT: &str = "load-balancer";
 /// The index of EndpointSlices by the namespace and name of their Service, whichever controller manages the slices.
 const BY_SERVICE_NAME: &str = "service-name";
+/// The label of a namespace that names the level which Pod Security enforces there.
+const POD_SECURITY_LEVEL: &str = "pod-security.kubernetes.io/enforce";
 
 struct LoadBalancers {
     /// Whether Services without a class are left to another implementation.
     require_class: bool,
+    /// All namespaces, if only the privileged ones get ports on the nodes' addresses. `None` if every namespace does.
+    namespaces: Option<Cache<Namespace>>,
     services: Cache<Service>,
     nodes: Cache<Node>,
     slices: Cache<EndpointSlice>,
@@ -65,6 +69,8 @@ struct View {
     /// ports on the nodes.
     services: Vec<Arc<Service>>,
     nodes: Vec<NodeInfo>,
+    /// The namespaces whose Services get no new ports on the nodes' addresses.
+    restricted: BTreeSet<String>,
     host_ports: BTreeMap<Port, ObjectName>,
     /// The unparsed definition of each address pool, by pool name, from the pools' ConfigMap.
     pools: BTreeMap<String, String>,
@@ -83,6 +89,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let leases = caches.selected(ListOptions::namespace(LEASE_NAMESPACE).labels(LEASE_LABEL));
     let controller = LoadBalancers {
         require_class: starter.config.load_balancer_require_class,
+        namespaces: (starter.config.load_balancer_restrict_nodes).then(|| caches.of()),
         services: caches.of().with_index(RELEVANT, service_keys),
         nodes: caches.of(),
         slices: caches.of(),
@@ -103,6 +110,10 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
             if_changed(change, NodeInfo::of)
         })
         .watch(&caches.of::<EndpointSlice>(), LoadBalancers::of_slice)
+        .watch(&caches.of::<Namespace>(), |controller, change| {
+            let keys = if_changed(change, is_privileged);
+            key_if(controller.namespaces.is_some() && !keys.is_empty())
+        })
         .watch(&pools, |_, _| vec![()])
         .watch(&leases, |_, change| {
             if_changed(change, |lease: &Lease| lease.metadata.annotations.clone())
@@ -126,6 +137,14 @@ impl LoadBalancers {
         let namespace = slice.metadata.namespace();
         let service = service_name(slice).and_then(|name| self.services.get(namespace, name));
         key_if(service.is_some_and(|service| request::is_local(&service)))
+    }
+
+    /// Whether the Services of `namespace` get no new ports on the nodes' addresses.
+    fn is_restricted(&self, namespace: &str) -> bool {
+        self.namespaces.as_ref().is_some_and(|all| {
+            let found = all.get("", namespace);
+            namespace != "kube-system" && !found.is_some_and(|found| is_privileged(&found))
+        })
     }
 
     /// The names of the nodes that can serve the Service's load balancer address. `None` if every node can.
@@ -207,7 +226,12 @@ impl Controller for LoadBalancers {
         let leases = self.leases.list();
         let published = requests.iter().flat_map(|it| it.current.iter().copied());
         let used = published.chain(leases.iter().filter_map(|lease| address(lease)));
+        let namespaces = requests
+            .iter()
+            .map(|request| request.service.metadata.namespace());
+        let restricted = namespaces.filter(|namespace| self.is_restricted(namespace));
         View {
+            restricted: restricted.map(str::to_owned).collect(),
             fresh: self.recent.lock().observe(used.collect(), Instant::now()),
             requests,
             services,
@@ -239,6 +263,10 @@ impl Controller for LoadBalancers {
         }
         plan
     }
+}
+
+fn is_privileged(namespace: &Namespace) -> bool {
+    namespace.metadata.label(POD_SECURITY_LEVEL) == Some("privileged")
 }
 
 fn address(lease: &Lease) -> Option<IpAddr> {

@@ -1,5 +1,7 @@
 //! Service logic shared by the endpoint controllers: pod selection, named ports and relevant pod changes. Pure.
 
+pub(crate) mod leftovers;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -171,6 +171,10 @@ impl Log {
         }
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "nobody waits: an event that finds no room is dropped and counted"
+    )]
     fn add_queue(&mut self, progress: Option<watch::Sender<Progress>>) -> mpsc::Receiver<Queued> {
         let (sender, receiver) = mpsc::channel(QUEUE_EVENTS);
         let bytes = Arc::new(tokio::sync::Semaphore::new(QUEUE_BYTES));

@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use corten_base::tenants::Tenant;
 use corten_base::tls::PeerIdentity;
 use http::HeaderMap;
 use jiff::Timestamp;
@@ -116,7 +117,14 @@ impl Authenticator {
             return Ok(Arc::new(user));
         }
         match bearer::find(headers) {
-            bearer::Found::Token(token) => Ok(Arc::new(self.verify_token(&token, &[]).await?.user)),
+            bearer::Found::Token(token) => {
+                // Until the token is verified, only its address tells one client from another.
+                let address = peer.address.map(|address| address.ip().to_string());
+                let client = Tenant::user(&address.unwrap_or_default());
+                Ok(Arc::new(
+                    self.verify_token(&client, &token, &[]).await?.user,
+                ))
+            }
             bearer::Found::Other => Err(Unauthenticated("unknown authorization scheme".to_owned())),
             bearer::Found::Nothing => {
                 let open = match self.external.anonymous {
@@ -138,9 +146,10 @@ impl Authenticator {
     }
 
     /// Verifies that a bearer token is valid for one of `audiences`. An empty list stands for the API server's own
-    /// audiences.
+    /// audiences. A call to the authentication webhook waits in the turn of `client`.
     pub async fn verify_token(
         &self,
+        client: &Tenant,
         token: &str,
         audiences: &[String],
     ) -> Result<Verified, Unauthenticated> {
@@ -176,7 +185,7 @@ impl Authenticator {
             },
         };
         let verified = match &self.external.webhook {
-            Some(hook) => Box::pin(webhook::verify(hook, token, wanted, own)).await,
+            Some(hook) => Box::pin(webhook::verify(hook, client, token, wanted, own)).await,
             None => None,
         };
         verified.ok_or(Unauthenticated(refusal))

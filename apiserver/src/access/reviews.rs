@@ -13,6 +13,7 @@ use corten_api::meta::{self, GroupKind};
 use corten_api::status::Status;
 use corten_api::strategy::Operation;
 use corten_base::clock;
+use corten_base::tenants::Tenant;
 use corten_json::{Map, Value, json};
 use k8s_openapi::api::authentication::v1::{TokenReviewStatus, UserInfo};
 use k8s_openapi::api::authorization::v1::{SubjectAccessReviewSpec, SubjectAccessReviewStatus};
@@ -65,7 +66,7 @@ impl Reviewer<'_> {
             return Err(Status::bad_request(format!("the body is not a {kind}")));
         }
         let status = match kind {
-            "TokenReview" => Value::of(&self.token(review.at("spec")).await?),
+            "TokenReview" => Value::of(&self.token(user, review.at("spec")).await?),
             "SelfSubjectReview" => json!({"userInfo": Value::of(&user_info(user))}),
             "SelfSubjectRulesReview" => self.rules(user, review.at("spec"))?,
             "SelfSubjectAccessReview" => {
@@ -98,7 +99,7 @@ impl Reviewer<'_> {
         Ok(review)
     }
 
-    async fn token(&self, spec: &Value) -> Result<TokenReviewStatus, Status> {
+    async fn token(&self, asker: &User, spec: &Value) -> Result<TokenReviewStatus, Status> {
         let token = spec.text("token");
         if token.is_empty() {
             return Err(Status::bad_request(
@@ -106,8 +107,13 @@ impl Reviewer<'_> {
             ));
         }
         let audiences = spec.strings("audiences");
+        let asker = Tenant::user(&asker.name);
         Ok(
-            match self.authenticator.verify_token(token, &audiences).await {
+            match self
+                .authenticator
+                .verify_token(&asker, token, &audiences)
+                .await
+            {
                 Ok(verified) => TokenReviewStatus {
                     authenticated: Some(true),
                     user: Some(user_info(&verified.user)),

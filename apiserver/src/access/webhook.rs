@@ -12,10 +12,10 @@ use base64::Engine;
 use bytes::Bytes;
 use corten_api::decode::{self, Encoding};
 use corten_api::json::Get;
+use corten_base::tenants::{FairSemaphore, Tenant};
 use corten_json::Value;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::outbound::{self, Client, Credentials, Destination, Identity, Options, Trust};
@@ -33,20 +33,20 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of cached answers of a review webhook. Upstream's authorization webhook has a cache of the same
 /// size (`k8s.io/apiserver/plugin/pkg/authorizer/webhook/webhook.go`).
 const CACHE_ENTRIES_MAX: usize = 8192;
-/// The number of concurrent calls from one API server to the authentication webhook, and likewise to each authorization
-/// webhook.
+/// The number of concurrent calls from one API server to the authentication webhook for one client's address, and
+/// likewise to each authorization webhook for one user. All clients together can have half as many again.
 ///
 /// Beyond this limit, a call waits for up to the webhook's timeout, and then counts as failed.
 ///
 /// Tokens are reviewed before flow control applies, so without a limit unauthenticated clients could open any number of
 /// connections to the webhook.
-const CALLS_MAX: usize = 64;
+const CALLS_MAX: u32 = 64;
 
 /// A webhook that answers TokenReviews or SubjectAccessReviews.
 pub struct ReviewWebhook {
     client: Client,
     timeout: Duration,
-    calls: Semaphore,
+    calls: FairSemaphore,
     cache: Mutex<HashMap<[u8; 32], Cached>>,
 }
 
@@ -60,7 +60,7 @@ impl ReviewWebhook {
         Self {
             client,
             timeout: TIMEOUT,
-            calls: Semaphore::new(CALLS_MAX),
+            calls: FairSemaphore::new(CALLS_MAX + CALLS_MAX / 2, CALLS_MAX),
             cache: Mutex::default(),
         }
     }
@@ -71,9 +71,11 @@ impl ReviewWebhook {
     }
 
     /// Sends `review` to the webhook and returns the `status` of the response. The status is cached for the time that
-    /// `ttl` computes from it. If the call fails, logs a warning and returns `None`.
+    /// `ttl` computes from it. If the call fails, logs a warning and returns `None`. The call waits in the turn of
+    /// `client`.
     pub(super) async fn ask(
         &self,
+        client: &Tenant,
         review: &Value,
         ttl: impl Fn(&Value) -> Duration,
     ) -> Option<Arc<Value>> {
@@ -87,7 +89,7 @@ impl ReviewWebhook {
         {
             return Some(Arc::clone(&cached.status));
         }
-        let status = match Box::pin(self.call(body)).await {
+        let status = match Box::pin(self.call(client, body)).await {
             Ok(status) => Arc::new(status),
             Err(error) => {
                 tracing::warn!(
@@ -111,8 +113,8 @@ impl ReviewWebhook {
         Some(status)
     }
 
-    async fn call(&self, body: String) -> Result<Value, String> {
-        let permit = tokio::time::timeout(self.timeout, self.calls.acquire()).await;
+    async fn call(&self, client: &Tenant, body: String) -> Result<Value, String> {
+        let permit = tokio::time::timeout(self.timeout, self.calls.acquire(client, 1)).await;
         let _permit = permit.map_err(|_| "too many calls are in flight")?;
         let response = self.post(body.into()).await;
         let response: Value = serde_json::from_slice(&response.map_err(|error| error.to_string())?)

@@ -82,6 +82,9 @@ impl Files {
         if security.hardened == Some(true) {
             files.admission = files.admission.hardened();
         }
+        let restricts_pod_ips = security.restrict_pod_ips.or(security.hardened) == Some(true);
+        files.admission =
+            (files.admission).with_pod_network(security.pod_network, restricts_pod_ips);
         if errors.is_empty() {
             Ok(files)
         } else {

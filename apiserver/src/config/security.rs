@@ -5,6 +5,8 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use clap::Args;
+use corten_api::rules::ip::PerFamily;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::access::authn::oidc::flags::Flags;
@@ -66,10 +68,19 @@ pub struct Security {
     /// for admission webhooks. It is read at startup. If unset, Pod Security restricts only namespaces with its labels.
     #[arg(long)]
     pub admission_control_config_file: Option<PathBuf>,
-    /// Whether privileged pods, the system's priority classes and `externalIPs` are refused outside `kube-system` and the
-    /// namespaces whose Pod Security level is `privileged`. Default: false.
+    /// Whether privileged pods, the system's priority classes, `externalIPs` and hand-written endpoints inside the cluster
+    /// are refused outside `kube-system` and the namespaces whose Pod Security level is `privileged`, and whether a
+    /// worker must keep the addresses that it has registered with. Default: false.
     #[arg(long)]
     pub hardened: Option<bool>,
+    /// The cluster's pod network, as one CIDR for each IP family, separated by a comma. If unset, admission cannot tell
+    /// that the address of a Node or of an endpoint lies in it.
+    #[arg(long)]
+    pub pod_network: Option<PerFamily<IpNet>>,
+    /// Whether a node may report only pod addresses from its own pod CIDRs. Turn it off for a CNI provider that ignores
+    /// those CIDRs. Default: true with the built-in pod network, and otherwise the value of `hardened`.
+    #[arg(long)]
+    pub restrict_pod_ips: Option<bool>,
     /// File with the audit Policy. If unset, requests are logged at the level Metadata, except for API discovery and
     /// the reads and heartbeats of cluster components.
     #[arg(long)]

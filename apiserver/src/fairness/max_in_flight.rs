@@ -68,6 +68,10 @@ impl Drop for Slot<'_> {
 }
 
 impl Limits {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "these are upstream's fixed limits, for servers without priority and fairness"
+    )]
     pub(crate) fn new(sizes: InFlight, metrics: &Metrics) -> Self {
         let pool = |name, slots: usize| {
             let slots = match slots {

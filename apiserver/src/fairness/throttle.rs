@@ -98,6 +98,10 @@ impl Drop for Participant {
 
 impl Throttle {
     /// The throttle for lists on `cpus` CPUs (at least 1).
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a permit is held for one short step of a list"
+    )]
     pub(crate) fn of_lists(cpus: usize) -> Arc<Self> {
         let time = TokenBucket::new(LISTS_BURST.as_secs_f64(), LISTS_SHARE, Instant::now());
         Arc::new(Self {

@@ -46,6 +46,10 @@ pub(super) struct Scraper<T> {
 
 impl<T: DeserializeOwned + Send + Sync + 'static> Scraper<T> {
     /// Creates a scraper that waits up to `timeout` for each node, and reuses its answer for `ttl`.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a fetch is of one node, and all tenants share its result"
+    )]
     pub(super) fn new(agents: Agents, timeout: Duration, ttl: Duration) -> Arc<Self> {
         Arc::new(Self {
             agents,

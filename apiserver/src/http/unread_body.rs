@@ -48,6 +48,10 @@ impl UnreadBody {
         let Some(body) = self.0.lock().take() else {
             return;
         };
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "nobody waits: without a permit, the body is not drained"
+        )]
         static DRAINS: Semaphore = Semaphore::const_new(DRAINS_MAX);
         let Ok(_permit) = DRAINS.try_acquire() else {
             return;

@@ -8,10 +8,12 @@ mod certificates;
 mod claim_status;
 mod devices;
 pub mod dynamic;
+mod endpoints;
 mod hardening;
 mod ingress;
 mod limits;
 pub(super) mod namespace;
+mod node_addresses;
 mod nodes;
 mod owners;
 mod pod_certificates;
@@ -30,9 +32,11 @@ mod storage;
 
 use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
 use corten_api::meta;
+use corten_api::rules::ip::PerFamily;
 use corten_api::rules::keys::FINALIZER_POD_GROUP;
 use corten_api::status::Status;
 use corten_json::Value;
+use ipnet::IpNet;
 
 pub use progress::Progress;
 
@@ -98,6 +102,10 @@ pub struct Admission {
     pod_security: pod_security::Settings,
     /// Whether the checks of a hardened cluster apply.
     is_hardened: bool,
+    /// The cluster's pod network. `None` if the API server has not been told.
+    pod_network: Option<PerFamily<IpNet>>,
+    /// Whether a node may report only pod addresses from its own pod CIDRs.
+    restricts_pod_ips: bool,
     /// The credentials that the API server presents to validating webhooks.
     validating_credentials: Credentials,
     /// The credentials that the API server presents to mutating webhooks.
@@ -111,6 +119,18 @@ impl Admission {
     pub fn hardened(mut self) -> Self {
         self.is_hardened = true;
         self.pod_security.harden();
+        self
+    }
+
+    /// Names the cluster's pod `network`, and says whether each node's pods must have addresses from its pod CIDRs.
+    #[must_use]
+    pub fn with_pod_network(
+        mut self,
+        network: Option<PerFamily<IpNet>>,
+        restricts_pod_ips: bool,
+    ) -> Self {
+        self.pod_network = network;
+        self.restricts_pod_ips = restricts_pod_ips;
         self
     }
 
@@ -233,6 +253,12 @@ impl Admission {
         if registry.has_plugin(Plugin::NodeRestriction) {
             mirror_pod_owner(registry, review, new).await?;
             nodes::validate_provider_id(registry, review, new, old)?;
+            if let Some(node) = review.context.user.node_name() {
+                Box::pin(node_addresses::validate(registry, review, node, new, old)).await?;
+            }
+        }
+        if self.is_hardened {
+            Box::pin(endpoints::validate(registry, review, new, old)).await?;
         }
         pod_certificates::validate(registry, review, new, old).await?;
         if registry.has_plugin(Plugin::ServiceAccount) {
@@ -364,7 +390,8 @@ fn node_restriction(
 }
 
 /// Checks that the owner reference of a mirror pod that a node creates has the UID of that Node. This completes
-/// NodeRestriction, because controllers find their pods by the owner's UID alone.
+/// NodeRestriction, because controllers find their pods by the owner's UID alone. A hardened cluster also limits the
+/// namespace and the labels of such a pod.
 async fn mirror_pod_owner(
     registry: &Registry,
     review: &Review<'_>,
@@ -375,6 +402,9 @@ async fn mirror_pod_owner(
         return Ok(());
     };
     let node = Box::pin(registry.item(&Target::of("", "nodes", "", name)?, None)).await?;
+    if registry.admission.is_hardened && !nodes::is_trusted(&node.value()) {
+        hardening::validate_mirror_pod(registry, review, pod)?;
+    }
     match pod["metadata"]["ownerReferences"][0]["uid"].as_str() {
         Some(uid) if uid == node.uid() => Ok(()),
         uid => Err(review.target.forbidden(&format!(

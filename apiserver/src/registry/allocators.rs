@@ -5,9 +5,11 @@
 //! conflict only if they pick the same value. Candidates are picked using the watch cache, and the transaction's guard
 //! decides whether a value is really free.
 //!
-//! Invariant: a cluster IP or node port belongs to at most one Service.
+//! Invariant: a cluster IP or node port belongs to at most one Service. No new node port is one that the built-in load
+//! balancer has granted to another Service on the nodes' addresses, as far as the watch cache knows.
 
 mod addresses;
+mod granted;
 mod pick;
 mod repair;
 
@@ -126,6 +128,7 @@ impl Allocators {
                 if old.is_none_or(|old| old["spec"] != new["spec"]) {
                     self.check_port_numbers(new)?;
                 }
+                granted::check(services, self.node_ports, key, &held, new)?;
                 self.fill(services, pool, new)?;
                 keys_of(new)
             }
@@ -203,7 +206,7 @@ impl Allocators {
         let mut mine: Vec<u16> = ports_of(service).map(|(_, port)| port).collect();
         let mut used = None;
         let mut pick = || {
-            let used = used.get_or_insert_with(|| pick::ports_in_use(services));
+            let used = used.get_or_insert_with(|| pick::ports_in_use(services, self.node_ports));
             let free = self
                 .node_ports
                 .free(|port| used.contains(&port) || mine.contains(&port));

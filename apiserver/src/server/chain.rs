@@ -38,6 +38,7 @@ use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::denials::Denials;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::dial::{Credential, Dialer, Tunnels};
+use crate::fairness::connections::ConnectionSlot;
 use crate::fairness::max_in_flight::{InFlight, Limits, Slot};
 use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
 use crate::fairness::throttle::available_cpus;
@@ -416,6 +417,9 @@ impl FilterChain {
             tracing::debug!(%error, uri = record.audit.request.uri, "not authenticated");
             Status::unauthorized()
         })?;
+        if let Some(slot) = request.extensions_mut().remove::<ConnectionSlot>() {
+            slot.claim(&user);
+        }
         let user = controller::resolve(request.headers_mut(), user)?;
         record.audit.authenticated(&user);
         if !record.grpc {

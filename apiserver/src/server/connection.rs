@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use corten_api::status::Status;
 use corten_base::clock;
-use corten_base::limit::Permit;
 use corten_base::net::Io;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -37,6 +36,7 @@ use super::chain::FilterChain;
 use super::drain::Drain;
 use crate::access::authn::Peer;
 use crate::fairness::compute;
+use crate::fairness::connections::ConnectionSlot;
 use crate::fairness::yielding::YieldingStream;
 use crate::http::request::Body;
 use crate::http::respond;
@@ -64,6 +64,8 @@ pub(super) struct Connection(Arc<Shared>);
 struct Shared {
     chain: Arc<FilterChain>,
     peer: Peer,
+    /// The connection's place under the connection limit. An in-process connection has none.
+    slot: Option<ConnectionSlot>,
     drain: Drain,
     goaway: Shutdown,
     is_used: AtomicBool,
@@ -73,10 +75,20 @@ struct Shared {
 }
 
 impl Connection {
-    pub(super) fn new(chain: &Arc<FilterChain>, peer: Peer, drain: Drain) -> Self {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the permit belongs to one connection"
+    )]
+    pub(super) fn new(
+        chain: &Arc<FilterChain>,
+        peer: Peer,
+        drain: Drain,
+        slot: Option<ConnectionSlot>,
+    ) -> Self {
         Self(Arc::new(Shared {
             chain: Arc::clone(chain),
             peer,
+            slot,
             drain,
             goaway: Shutdown::new(),
             is_used: AtomicBool::new(false),
@@ -84,11 +96,11 @@ impl Connection {
         }))
     }
 
-    /// Serves the connection until it is closed. `slot` is its permit under the connection limit. A connection without
-    /// a slot is in-process, and is not closed for sending no request.
-    pub(super) async fn serve(self, stream: Box<dyn Io>, abort: Shutdown, slot: Option<Permit>) {
+    /// Serves the connection until it is closed. An in-process connection is not closed for sending no request.
+    pub(super) async fn serve(self, stream: Box<dyn Io>, abort: Shutdown) {
         let Shared {
             peer,
+            slot,
             drain,
             goaway,
             is_used,
@@ -168,7 +180,11 @@ impl Connection {
         connection.await
     }
 
-    fn respond(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+    fn respond(self, mut request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        if let Some(slot) = self.0.slot.as_ref().filter(|slot| !slot.is_claimed()) {
+            // The filter chain claims the slot for the user whom it authenticates.
+            request.extensions_mut().insert(slot.clone());
+        }
         let turns = Arc::clone(&self.0.chain.turns);
         let responding: BoxFuture<'static, Response<Body>> = Box::pin(async move {
             let Shared {

@@ -1,5 +1,6 @@
 //! Admission webhooks, admission policies and aggregation, against HTTPS servers in this process.
 
+mod addresses;
 mod aggregation;
 mod endpoints;
 mod hardened;

@@ -29,6 +29,7 @@ fn plan(services: Vec<Service>, pods: Vec<Pod>, endpoints: Vec<Endpoints>) -> Pl
         services: Cache::fixed(services, CacheOptions::all()),
         pods: Cache::fixed(pods, CacheOptions::all()),
         endpoints: Cache::fixed(endpoints, CacheOptions::all()),
+        prunes_leftovers: true,
     };
     controller.plan(
         &controller.view(&ObjectName::new("d", "web")),
@@ -146,4 +147,25 @@ fn a_service_with_very_many_ports_lists_fewer_addresses() {
     let pod = Arc::new(pod("a", 80, true));
     let is_cut = |pods| subsets::of(&service, &vec![Arc::clone(&pod); pods]).truncated;
     assert_eq!([500, 501].map(is_cut), [false, true]);
+}
+
+#[test]
+fn a_service_that_lost_its_selector_keeps_only_the_addresses_that_its_pods_have() {
+    let pods = || vec![pod("a", 80, true), pod("bb", 81, false)];
+    let mut endpoints: Endpoints =
+        serde_json::from_value(created(&plan(vec![service()], pods(), vec![]))).expect("endpoints");
+    let mut changed = service();
+    changed.spec.get_or_insert_default().selector = None;
+    let plan_with =
+        |pods, endpoints: &Endpoints| plan(vec![changed.clone()], pods, vec![endpoints.clone()]);
+    assert_eq!(plan_with(pods(), &endpoints), Plan::nothing());
+    let left = created(&plan_with(vec![pod("a", 80, true)], &endpoints));
+    let text = left.to_string();
+    assert!(
+        text.contains("10.0.0.1") && !text.contains("10.0.0.2"),
+        "{text}"
+    );
+    assert_eq!(subsets(&left).len(), 2, "the subset of port 81 is gone");
+    endpoints.metadata.labels = None;
+    assert_eq!(plan_with(vec![], &endpoints), Plan::nothing());
 }

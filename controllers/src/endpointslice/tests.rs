@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod leftovers;
+
 fn service(extra: Value) -> Service {
     let mut service = json!({
         "metadata": {"name": "web", "namespace": "d", "uid": "s1", "labels": {"team": "a"}},
@@ -41,6 +43,7 @@ fn plan(service: Service, pods: Vec<Pod>, slices: Vec<EndpointSlice>) -> Plan {
         pods: Cache::fixed(pods, CacheOptions::all()),
         nodes: Cache::fixed([node.expect("node")], CacheOptions::all()),
         slices: Cache::fixed(slices, CacheOptions::all().index(BY_SERVICE, service_of)),
+        prunes_leftovers: false,
     };
     let view = controller.view(&ObjectName::new("d", "web"));
     controller.plan(&view, Timestamp::UNIX_EPOCH)

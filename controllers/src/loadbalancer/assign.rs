@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::pool::Pool;
 use super::request::{self, CLASS_NODE, Port, Request};
-use super::{POOLS_CONFIG_MAP, View};
+use super::{POD_SECURITY_LEVEL, POOLS_CONFIG_MAP, View};
 
 /// The most nodes whose addresses are listed in the status of one LoadBalancer Service. For a Service with more than
 /// 120 ports, the limit is lower: 12,000 divided by the number of ports.
@@ -240,16 +240,7 @@ impl<'a> Assigner<'a> {
     }
 
     fn on_nodes(&mut self, request: &Request) -> Result<Outcome, String> {
-        let conflict = request.ports.iter().find_map(|port| {
-            let user = self.user_of(port, request)?;
-            let (number, protocol) = port;
-            let taken = NoAddress::PortTaken {
-                number: *number,
-                protocol,
-                user: &user,
-            };
-            Some(taken.to_string())
-        });
+        let conflict = (request.ports.iter()).find_map(|port| self.refusal(port, request));
         let mut ports = request.ports.clone();
         if let Some(reason) = &conflict {
             // Despite the conflict, the Service keeps the ports that it already has. Otherwise another Service that is
@@ -304,14 +295,35 @@ impl<'a> Assigner<'a> {
         );
     }
 
+    /// Why the Service cannot have `port` on the nodes' addresses. `None` if it can.
+    fn refusal(&self, port: &Port, request: &Request) -> Option<String> {
+        let (number, protocol) = port;
+        // A port on the nodes' addresses takes the connections of whatever listens there, as a pod's host port does. A
+        // Service's own node port gives it nothing new.
+        let is_own = request.has(port) && self.is_on_nodes(request)
+            || self.node_ports.get(port) == Some(&request.name);
+        if !is_own && (self.view.restricted).contains(request.service.metadata.namespace()) {
+            return Some(format!(
+                "this cluster is hardened, and gives port {number}/{protocol} of the nodes only to namespaces with the \
+                 label {POD_SECURITY_LEVEL}=privileged; use an address pool"
+            ));
+        }
+        let taken = NoAddress::PortTaken {
+            number: *number,
+            protocol,
+            user: &self.user_of(port, request)?,
+        };
+        Some(taken.to_string())
+    }
+
     fn user_of(&self, port: &Port, request: &Request) -> Option<String> {
         let tcp = u16::try_from(port.0).ok().filter(|_| port.1 == "TCP");
         let is_tunnel = port.1 == "UDP" && TUNNEL_PORTS.contains(&port.0);
         if tcp.is_some_and(node::is_reserved_port) || is_tunnel {
             return Some("the hosts themselves".to_owned());
         }
-        // The node port range is a setting of the API server, so a port granted to a load balancer can also be
-        // allocated as another Service's node port. The node port wins, because the proxies prefer it.
+        // The API server avoids granted ports, but may allocate a node port before it sees the grant. The node port
+        // then wins, because the proxies prefer it.
         if let Some(service) = self.node_ports.get(port).filter(|it| **it != request.name) {
             return Some(format!("Service {service}"));
         }

@@ -25,6 +25,8 @@ struct Cluster {
     /// Whether to report the normally ready nodes as not ready.
     is_down: bool,
     require_class: bool,
+    /// The namespaces, if only the privileged ones get ports on the nodes' addresses.
+    namespaces: Option<Vec<Value>>,
     now: Timestamp,
     /// The controller's record of recently used addresses, which is kept from one plan to the next.
     recent: Cell<Option<Recent>>,
@@ -77,6 +79,7 @@ impl Cluster {
         nodes.extend_from_slice(&self.more_nodes);
         let controller = LoadBalancers {
             require_class: self.require_class,
+            namespaces: self.namespaces.as_deref().map(cache),
             services: cache(&self.services).with_index(RELEVANT, service_keys),
             nodes: cache(&nodes),
             slices: cache(&self.slices),
@@ -190,6 +193,22 @@ fn a_port_is_free_only_once_it_has_left_the_status() {
     cluster.services[0]["status"] = status;
     cluster.services[0]["spec"]["ports"][0]["port"] = json!(81);
     cluster.expect(&[NODES, "!Service a/s9"]);
+}
+
+#[test]
+fn a_hardened_cluster_gives_new_ports_of_the_nodes_only_to_privileged_namespaces() {
+    let mut cluster = Cluster::default();
+    cluster.add(81);
+    cluster.expect(&[NODES]);
+    let drivers = json!({"metadata": {"name": "b", "labels": {POD_SECURITY_LEVEL: "privileged"}}});
+    cluster.namespaces = Some(vec![json!({"metadata": {"name": "a"}}), drivers]);
+    cluster.pools = json!({"spare": "192.0.2.240"});
+    cluster.add(80);
+    cluster.add(82)["metadata"]["namespace"] = json!("b");
+    cluster.add(83)["metadata"]["namespace"] = json!("kube-system");
+    cluster.add(30004);
+    cluster.add(80)["metadata"]["annotations"] = json!({load_balancer::POOL: "spare"});
+    cluster.expect(&[NODES, "!hardened", NODES, NODES, NODES, "192.0.2.240"]);
 }
 
 #[test]

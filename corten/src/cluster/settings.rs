@@ -1,11 +1,11 @@
 //! The settings of the control plane's roles that are the same wherever the roles run: on installed hosts, in the pods
 //! of the Helm chart, and under `corten up`. Each of those environments adds its own addresses and directories.
 
-use corten_apiserver::config::FrontProxy;
+use corten_apiserver::config::{FrontProxy, Security};
 
 use super::identities::{self, APISERVER, CA, NODE_CA, STORE_MEMBER};
 use super::pki::{ENCRYPTION_KEY, Pki, SERVICE_ACCOUNT_KEY, SERVICE_ACCOUNT_KEYS};
-use super::{Networks, Part};
+use super::{Networks, Part, Plugin};
 
 /// The common settings of a store member whose certificate has the file name `certificate`.
 pub(crate) fn store(pki: &Pki, certificate: &str) -> corten_store::Config {
@@ -47,6 +47,12 @@ pub(crate) fn apiserver(pki: &Pki, networks: &Networks) -> corten_apiserver::Con
         service_cluster_ip_range: Some(networks.services),
         ingress_class: Some(networks.runs(Part::Ingress)),
         encryption_key_file: Some(pki.path(ENCRYPTION_KEY)),
+        security: Security {
+            pod_network: Some(networks.pods),
+            // With a CNI provider the setting stays unset, so that it follows `hardened`.
+            restrict_pod_ips: (networks.plugin == Plugin::BuiltIn).then_some(true),
+            ..Security::default()
+        },
         ..corten_apiserver::Config::default()
     }
 }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use corten_base::tenants::Tenant;
 use corten_json::json;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use serde::Deserialize;
@@ -20,13 +21,14 @@ const TTL: Duration = Duration::from_secs(120);
 /// audiences `wanted`. A response that lists no audiences counts as valid for `own`, the API server's audiences.
 pub(super) async fn verify(
     webhook: &ReviewWebhook,
+    client: &Tenant,
     token: &str,
     wanted: &[String],
     own: &[String],
 ) -> Option<Verified> {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
         "spec": {"token": token, "audiences": wanted}});
-    let status = webhook.ask(&review, |_| TTL).await?;
+    let status = webhook.ask(client, &review, |_| TTL).await?;
     let status = TokenReviewStatus::deserialize(&*status)
         .ok()
         .filter(|status| status.authenticated == Some(true))?;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corten_api::json::Get;
+use corten_base::tenants::Tenant;
 use corten_json::{Value, json};
 use serde::Deserialize;
 
@@ -140,7 +141,8 @@ impl Webhook {
             }
         };
         let review = self.review(spec);
-        let Some(status) = self.remote.ask(&review, ttl).await else {
+        let user = Tenant::user(&attributes.user.name);
+        let Some(status) = self.remote.ask(&user, &review, ttl).await else {
             return self.failed("see the API server's log");
         };
         let reason = status.text("reason").to_owned();

@@ -9,6 +9,8 @@ use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
 use corten_api::status::Status;
 use corten_json::Value;
 
+use super::nodes::TRUSTED;
+use super::pods::TOPOLOGY;
 use super::{Review, pod_security};
 use crate::registry::Registry;
 
@@ -35,6 +37,26 @@ pub(super) fn validate(
         }
         _ => Ok(()),
     }
+}
+
+/// Fails with 403 if a worker's mirror pod could count as a pod of a tenant or of an application. A node chooses the
+/// namespace and the labels of its mirror pods freely, and Services and NetworkPolicies select pods by those.
+pub(super) fn validate_mirror_pod(
+    registry: &Registry,
+    review: &Review<'_>,
+    pod: &Value,
+) -> Result<(), Status> {
+    let labels = pod.at("metadata").at("labels").as_object();
+    let mut keys = labels.into_iter().flat_map(|labels| labels.keys());
+    if keys.all(|key| TOPOLOGY.contains(&&**key))
+        && pod_security::allows_privileged(registry, review)
+    {
+        return Ok(());
+    }
+    Err(review.target.forbidden(&format!(
+        "this cluster is hardened, and allows a mirror pod only without labels and in a privileged namespace, unless \
+         its Node has the label {TRUSTED}"
+    )))
 }
 
 fn system_class(pod: &Value) -> Option<String> {

@@ -9,7 +9,7 @@ use crate::embedding::{Embedding, Plugin};
 use crate::registry::Registry;
 
 /// Labels that a pod takes over from its node, so that its programs can read them through the downward API.
-const TOPOLOGY: [&str; 2] = [LABEL_ZONE, LABEL_REGION];
+pub(super) const TOPOLOGY: [&str; 2] = [LABEL_ZONE, LABEL_REGION];
 
 /// Copies the zone and region labels of `node` to `object`, which is a pod or the Binding that assigns a pod to the
 /// node. Does nothing if the Node is not in the watch cache.

@@ -110,7 +110,8 @@ fn pick(size: u64, reserved: u64, free: impl Fn(&u64) -> bool) -> Option<u64> {
     guessed.or_else(|| (reserved..size).chain(0..reserved).find(free))
 }
 
-pub(super) fn ports_in_use(services: &Snapshot) -> HashSet<u16> {
+/// The ports of `range` that are allocated as node ports, or granted to a load balancer on the nodes' addresses.
+pub(super) fn ports_in_use(services: &Snapshot, range: PortRange) -> HashSet<u16> {
     let exposed = services
         .iter()
         .filter(|item| item.field("spec.type") != Some("ClusterIP"));
@@ -118,6 +119,7 @@ pub(super) fn ports_in_use(services: &Snapshot) -> HashSet<u16> {
         let value: Value = item.value();
         super::ports_of(&value)
             .map(|(_, port)| port)
+            .chain(super::granted::ports(&value, range))
             .collect::<Vec<_>>()
     };
     exposed.flat_map(ports).collect()

@@ -65,13 +65,14 @@ impl ClusterConfig {
         part
     }
 
-    /// The settings that anybody with a join token may read: the API's address, the cloud provider, the networks and
-    /// the lifetime of certificates.
+    /// The settings that anybody with a join token may read: the API's address, the cloud provider, whether the cluster is
+    /// hardened, the networks and the lifetime of certificates.
     pub fn public_part(&self) -> Self {
         Self {
             address: self.address.clone(),
             vip: self.vip,
             cloud_provider: self.cloud_provider,
+            hardened: self.hardened,
             networks: self.networks.clone(),
             certificates: self.certificates.clone(),
             backup: Backup::default(),
@@ -209,7 +210,11 @@ fn hardening(role: Role) -> Table {
             drop_net_raw = true
             pod_pids_limit = 4096
         },
-        Role::Store | Role::Scheduler | Role::Controllers | Role::Proxy => Table::new(),
+        Role::Controllers => toml::toml! {
+            load_balancer_restrict_nodes = true
+            prune_leftover_endpoints = true
+        },
+        Role::Store | Role::Scheduler | Role::Proxy => Table::new(),
     }
 }
 
