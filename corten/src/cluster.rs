@@ -70,6 +70,8 @@ pub fn url(host: impl std::fmt::Display, port: u16) -> String {
     }
 }
 
+/// The directory of the audit log, relative to the data directory.
+pub(crate) const AUDIT_DIR: &str = "audit";
 /// The directory of the CNI configuration files, relative to a host's root directory.
 pub(crate) const CNI_CONF_DIR: &str = "etc/cni/net.d";
 /// The number of servers in one cluster, each of which is a member of the store.
@@ -226,7 +228,7 @@ impl HostSettings {
             store_discovery: Some(true),
             startup_wait_seconds: Some(STARTUP_WAIT_SECONDS),
             shutdown_delay_seconds: Some(SHUTDOWN_DELAY_SECONDS),
-            audit_log_path: Some(self.data_dir.join("audit").join("audit.log")),
+            audit_log_path: Some(self.data_dir.join(AUDIT_DIR).join("audit.log")),
             ..settings::apiserver(&self.pki, &self.networks)
         }
     }

@@ -10,6 +10,7 @@ mod identity;
 mod manifests;
 pub(crate) mod members;
 mod metrics;
+mod reserved_ports;
 mod vip;
 
 use std::net::SocketAddr;
@@ -148,6 +149,13 @@ fn start_tasks(context: &Context) {
             Box::pin(kubelet::run_network(context.clone())),
         );
     }
+    if context.installation.cluster.hardened {
+        spawn(
+            "reserved-ports",
+            TaskKind::Background,
+            reserved_ports::run(context.clone()),
+        );
+    }
     if context.installation.is_server() {
         start_server_tasks(context);
     }
@@ -191,7 +199,7 @@ async fn catch_up(context: Context) {
         && Systemd::is_outdated()
         && let Err(error) = Systemd::install(&installation.layout, &installation.all_units()).await
     {
-        tracing::warn!("pods get no grace period at a shutdown: {error:#}");
+        tracing::warn!("cannot bring the systemd units up to date: {error:#}");
     }
     while installation.is_server()
         && tick(std::time::Duration::from_secs(60), &context.shutdown).await

@@ -1,6 +1,7 @@
 //! The machine that Corten runs on: its address, its name, and where a cluster's files are on it. The submodules are about a
 //! host installed by `corten init` or `corten join`: its settings, units, releases and certificates.
 
+pub(crate) mod account;
 pub mod certificates;
 pub mod config;
 pub mod context;

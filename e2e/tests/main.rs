@@ -39,6 +39,7 @@ mod pods;
 mod policies;
 mod pressure;
 mod restart;
+mod role_users;
 mod rollout;
 mod rootless;
 mod runbooks;

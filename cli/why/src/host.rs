@@ -80,6 +80,8 @@ pub enum ProblemKind {
     DiskSlow,
     /// A disk has less free space than an installation asks for.
     DiskAlmostFull,
+    /// A role of the control plane runs as root, because its own user cannot use a file that its settings name.
+    RunsAsRoot,
     /// A unit is stopped, keeps exiting, or is not ready.
     UnitNotReady,
     /// A kind that only a later release knows.
@@ -89,7 +91,7 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds that this release can find.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::IdentityCopied,
         Self::AddressLost,
         Self::DiskNotAnswering,
@@ -104,12 +106,16 @@ impl ProblemKind {
         Self::StoreCorrupt,
         Self::DiskSlow,
         Self::DiskAlmostFull,
+        Self::RunsAsRoot,
         Self::UnitNotReady,
     ];
 
     /// Whether the host still works with a problem of this kind.
     pub fn is_warning(self) -> bool {
-        matches!(self, Self::DiskSlow | Self::DiskAlmostFull)
+        matches!(
+            self,
+            Self::DiskSlow | Self::DiskAlmostFull | Self::RunsAsRoot
+        )
     }
 
     /// Whether only a server can know of a problem of this kind.
@@ -131,6 +137,7 @@ impl ProblemKind {
             Self::CertificateExpired => "docs/runbooks/certificates.md",
             Self::KeyMissing => "docs/runbooks/missing-key.md",
             Self::UnitNotReady => "docs/runbooks/role-down.md",
+            Self::RunsAsRoot => "docs/security.md#the-users-of-the-roles",
             Self::StoreCorrupt => "docs/runbooks/corrupt-member.md",
             Self::Other => "docs/runbooks/README.md",
         }
@@ -162,6 +169,10 @@ impl ProblemKind {
                 format!("a process of Corten on {host} is not ready"),
             ),
             Self::AddressLost => (Reason::HostProblem, format!("{host} has lost its address")),
+            Self::RunsAsRoot => (
+                Reason::HostProblem,
+                format!("a role on {host} runs as root"),
+            ),
             Self::StoreFull => (Reason::HostProblem, "the store is full".to_owned()),
             Self::StoreCorrupt => (Reason::HostProblem, "a store member is corrupt".to_owned()),
             Self::IdentityCopied | Self::Other => {

@@ -21,7 +21,7 @@ use self::thread::Isolated;
 use self::units::UnitStatus;
 use super::config::{ClusterConfig, HostConfig, Installation};
 use super::layout::Layout;
-use super::{identity, probe};
+use super::{account, identity, probe};
 use crate::cluster::roles::Role;
 
 /// What one round of probes has found on a host.
@@ -50,9 +50,11 @@ impl Prober {
     pub(crate) async fn survey(&mut self, installation: &Installation) -> Survey {
         let own = installation.clone();
         let files = self.files.run(move || {
+            account::renew_access(&own);
             let copied = identity::problem(&own);
             let mut found = keys::problems(&own, Timestamp::now());
             found.extend(copied.map(|text| HostProblem::new(ProblemKind::IdentityCopied, text)));
+            found.extend(account::problems(&own));
             found
         });
         let (disks, files, clock_offset, units, alarms) = tokio::join!(

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::Paths;
 use super::units::Unit;
+use crate::cluster::AUDIT_DIR;
 use crate::cluster::roles::Role;
 
 /// The directories of a host made by `corten init` or `corten join`.
@@ -47,6 +48,11 @@ impl Layout {
     /// The directory for container logs.
     pub fn pod_log_dir(&self) -> PathBuf {
         self.root.join("var/log/pods")
+    }
+
+    /// The directory of the API server's audit log, unless a setting names another.
+    pub fn audit_dir(&self) -> PathBuf {
+        self.data_dir().join(AUDIT_DIR)
     }
 
     /// The default destination of backups.

@@ -110,6 +110,8 @@ pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
     }
     let termination_log = installation.layout.termination_log(role.into());
     command.env(corten_base::termination::LOG_VARIABLE, termination_log);
+    command.env(corten_base::net::RESERVED_PORTS_VARIABLE, "1");
+    super::account::enter(installation, role, &settings)?;
     Err(command.arg("--config").arg(file).exec()).context("cannot execute the role")
 }
 

@@ -68,6 +68,10 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the clients are hosts, and not tenants"
+)]
 async fn listen(context: &Context) -> Result<()> {
     let installation = &context.installation;
     let files = installation.pki().tls(APISERVER);
@@ -219,6 +223,7 @@ async fn serve<S, F>(
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test has no tenants")]
 mod tests {
     use std::future::ready;
 

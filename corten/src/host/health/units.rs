@@ -141,9 +141,11 @@ async fn status(installation: &Installation, unit: Unit) -> UnitStatus {
         (Err(failure), None) if !is_stopped => (State::Unready, Some(shortened(&failure))),
         _ => (State::Stopped, None),
     };
-    // An error must not outlive a successful start, or it would be blamed for the unit's next stop.
-    if state == State::Ready {
-        let _ = std::fs::remove_file(layout.termination_log(unit));
+    // An error must not outlive a successful start, or it would be blamed for the unit's next stop. The file stays,
+    // because a role without root could not create it again.
+    let log = layout.termination_log(unit);
+    if state == State::Ready && log.metadata().is_ok_and(|metadata| metadata.len() > 0) {
+        let _ = std::fs::write(log, "");
     }
     UnitStatus {
         unit: unit.name(),

@@ -116,6 +116,10 @@ fn settings_and_files(
     local: Table,
 ) -> Result<(String, BTreeMap<&str, &str>)> {
     let cluster = &installation.cluster;
+    let of_worker = || {
+        let hardening = if cluster.hardened { "hardened" } else { "" };
+        anyhow::Ok(toml::to_string(&cluster.networks)? + hardening)
+    };
     Ok(match unit {
         Unit::Host if installation.is_server() => {
             let own = ClusterConfig {
@@ -127,10 +131,9 @@ fn settings_and_files(
         // On a worker with a kubelet, the host daemon runs the pod network with the node agent's settings.
         Unit::Host if installation.host.has_kubelet => {
             let of_agent = settings_and_files(installation, Role::NodeAgent.into(), local)?.0;
-            let settings = toml::to_string(&cluster.networks)? + &of_agent;
-            (settings, Default::default())
+            (of_worker()? + &of_agent, Default::default())
         }
-        Unit::Host => (toml::to_string(&cluster.networks)?, Default::default()),
+        Unit::Host => (of_worker()?, Default::default()),
         Unit::Role(role) => {
             let mut host = installation.clone();
             host.layout.root = NOWHERE.into();

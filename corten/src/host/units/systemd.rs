@@ -10,6 +10,7 @@ use corten_base::pki::write_public;
 
 use super::{RESTART_DELAY, STOP_TIMEOUT, Unit, Units};
 use crate::cluster::roles::Role;
+use crate::host::account::Account;
 use crate::host::layout::Layout;
 use crate::host::remove_path;
 
@@ -19,6 +20,33 @@ const DIRECTORY: &str = "/etc/systemd/system";
 const PODS: &str = "corten-pods.service";
 /// The systemd slice, and so the cgroup, in which the control plane's services run.
 const SLICE: &str = "corten.slice";
+/// The file from which `systemd-sysusers` gives the IDs of the roles' users their names.
+const USERS: &str = "/etc/sysusers.d/corten.conf";
+/// What the services of the roles that have their own user may not do. The launcher starts as root inside this sandbox,
+/// and needs the capabilities to hand files to that user and to become it. It then sets `no_new_privs` itself: systemd's
+/// option for that could keep SELinux from changing the service's domain.
+const SANDBOX: &str = "\
+CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_SETGID CAP_SETPCAP CAP_SETUID CAP_SYS_NICE
+LockPersonality=yes
+MemoryDenyWriteExecute=yes
+PrivateDevices=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectProc=invisible
+ProtectSystem=full
+ReadWritePaths=/etc/corten
+RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native
+SystemCallErrorNumber=EPERM
+SystemCallFilter=@system-service
+";
 
 /// Starts and stops the units of a host as systemd services.
 pub(crate) struct Systemd;
@@ -33,6 +61,9 @@ impl Systemd {
     pub(crate) async fn install(layout: &Layout, units: &[Unit]) -> Result<()> {
         for &unit in units {
             write_public(&path(unit), &unit_file(layout, unit))?;
+        }
+        if let Err(error) = name_users(units).await {
+            tracing::warn!("the users of the roles have only numbers: {error:#}");
         }
         // Give the control plane a CPU weight of 400 for each core. For comparison, all pods together have a weight of
         // 39 for each core, and the rest of the system has 100.
@@ -53,9 +84,12 @@ impl Systemd {
             .map(drop)
     }
 
-    /// Whether the installed systemd services were written by an older release that did not stop pods at shutdown.
+    /// Whether the installed systemd services were written by an older release that did not stop pods at shutdown, or
+    /// had another sandbox.
     pub(crate) fn is_outdated() -> bool {
+        let of_store = std::fs::read_to_string(path(Role::Store.into()));
         !Path::new(DIRECTORY).join(PODS).exists()
+            || of_store.is_ok_and(|text| !text.contains(SANDBOX))
     }
 
     /// Whether the host is shutting down.
@@ -78,6 +112,7 @@ impl Systemd {
             systemctl(&["disable", "--now", "--no-reload", &name], &[]).await?;
             remove_path(&path)?;
         }
+        remove_path(Path::new(USERS))?;
         systemctl(&["daemon-reload"], &[]).await.map(drop)
     }
 }
@@ -106,6 +141,28 @@ impl Units for Systemd {
         let text = systemctl(&["show", "--property=MainPID", "--value"], &[unit]).await?;
         Ok(Some(text.trim().parse()?).filter(|pid| *pid != 0))
     }
+}
+
+/// The user of `unit`, if it does not run as root.
+fn account(unit: Unit) -> Option<Account> {
+    match unit {
+        Unit::Role(role) => Account::of(role),
+        Unit::Host => None,
+    }
+}
+
+/// Enters the users of `units` into the host's user database, so that `ps` shows names and nobody else gets their IDs.
+async fn name_users(units: &[Unit]) -> Result<()> {
+    let accounts = units.iter().copied().filter_map(account);
+    let line = |account: Account| format!("u {} {} Corten\n", account.name(), account.id);
+    let text = String::from_iter(accounts.map(line));
+    if !text.is_empty() {
+        write_public(Path::new(USERS), &text)?;
+        let mut command = tokio::process::Command::new("systemd-sysusers");
+        command.arg(USERS);
+        corten_base::command::run_within(command, "", SYSTEMCTL_TIMEOUT).await?;
+    }
+    Ok(())
 }
 
 fn service(unit: Unit) -> String {
@@ -165,11 +222,12 @@ LimitNOFILE=1048576
 TasksMax=infinity
 OOMScoreAdjust=-999
 OOMPolicy=continue
-
+{sandbox}
 [Install]
 WantedBy=multi-user.target
 ",
         name = unit.name(),
+        sandbox = account(unit).map_or("", |_| SANDBOX),
         data = layout.data_dir().join("store").display(),
         launcher = layout.launcher(unit).display(),
         arguments = unit.arguments().join(" "),

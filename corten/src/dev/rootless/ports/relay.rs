@@ -65,6 +65,10 @@ pub(super) fn start_to_host(launcher: Arc<Launcher>, port: u16, stop: &Shutdown)
 }
 
 /// Accepts connections, and copies between each and a new one from `connect`.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the clients are programs of the cluster's own user"
+)]
 async fn relay_tcp<F>(listener: TcpListener, connect: impl Fn() -> F)
 where
     F: Future<Output = io::Result<TcpStream>> + Send + 'static,
