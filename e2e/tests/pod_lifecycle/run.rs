@@ -63,6 +63,7 @@ struct Run<'a> {
 }
 
 impl<'a> Runner<'a> {
+    #[expect(clippy::disallowed_methods, reason = "a test has no tenants")]
     pub(super) fn new(api: &'a Api, control: PathBuf, logs: PathBuf) -> Self {
         Self {
             api,

@@ -76,6 +76,7 @@ struct Run<'a> {
 }
 
 impl Runner {
+    #[expect(clippy::disallowed_methods, reason = "a test has no tenants")]
     pub(super) fn new(clusters: [Cluster; 2]) -> Self {
         Self {
             clusters,
