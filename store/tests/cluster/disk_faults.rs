@@ -133,6 +133,18 @@ impl Trial {
             acknowledged: Vec::new(),
         };
         trial.writes(50).await;
+        // A new member begins a second segment when the cluster level allows the newer format, and then allocates a new
+        // spare segment. Those writes and syncs must not meet the faults that the tests inject and count.
+        let log = trial.processes.data_dir(FAULTY).join("wal");
+        wait_for("the second segment and its spare", async || {
+            let has_spare = log
+                .join("spare")
+                .metadata()
+                .is_ok_and(|spare| spare.len() > 0);
+            (log.join("0000000000000002.wal").exists() && has_spare).then_some(())
+        })
+        .await;
+        trial.writes(50).await;
         trial
     }
 
