@@ -157,6 +157,7 @@ fn damage_wal(cluster: &Cluster, host: &str) -> Result<()> {
         "ls /var/lib/corten/store/wal/*.wal | tail -n 1",
     )?;
     let file = fs::File::options().write(true).open(last.trim())?;
+    // This overwrites the checksum of the segment's first record.
     file.write_all_at(b"XXXX", 4)?;
     shell(cluster, host, "corten host start store").map(drop)
 }

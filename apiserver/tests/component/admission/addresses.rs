@@ -1,4 +1,4 @@
-//! Which addresses and ports a node, a Service and a hand-written endpoint can take.
+//! Tests which addresses and ports admission lets a node, a Service and a hand-written endpoint take.
 
 use corten_apiserver::http::request::full;
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! The files and directories that a role's settings name, and how the role's user gets at them.
 //!
-//! Invariant: nothing that existed outside Corten's own directories is changed, except the store's data directory.
+//! Invariant: outside Corten's own directories, no existing file gets another owner or ACL. The one exception is the store's
+//! data directory, which goes to the store's user wherever it lies.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};

@@ -61,7 +61,7 @@ impl Shares {
     }
 
     fn has_room(&self, holdings: &HashMap<Tenant, u64>, tenant: &Tenant, units: u64) -> bool {
-        // All figures are in hundredths of a unit, so that the percentages of a small limit are exact.
+        // The limit and the holdings are multiplied by 100 here, so that the percentages of a small limit are exact.
         let limit = self.limit * 100;
         let total = (holdings.values().sum::<u64>() + units) * 100;
         if *tenant == Tenant::CLUSTER {

@@ -85,7 +85,7 @@ impl Dump {
 
     /// A dump of the IPv4 entries that have the source address of `tuple` in the direction that `flags` stands for.
     fn filtered(tuple: ConntrackAttribute, flags: u16) -> Self {
-        // Each of the two nested attributes begins with its length in bytes and its type.
+        // The filter is a netlink attribute with another one nested in it. Each begins with its length in bytes and its type.
         let headers = [12, FILTER, 8, flags].map(u16::to_ne_bytes);
         Self {
             filter: [headers.as_flattened(), &SOURCE_ADDRESS.to_ne_bytes()].concat(),

@@ -84,7 +84,8 @@ impl Pending {
             }
             self.finish();
             if !has_all_keys {
-                // An expiry cannot be refused. The lease stays, so the leader proposes its revocation again.
+                // The lease has more keys than one log entry may delete. It stays with its remaining keys, so the
+                // leader proposes its expiry again, and the next entry deletes more of them.
                 break;
             }
             let row = codec::lease_row(id).to_vec();

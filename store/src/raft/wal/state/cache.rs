@@ -35,7 +35,7 @@ impl State {
         found
     }
 
-    /// Looks up all entries of `range` that exist, and leaves out their commands.
+    /// Looks up the log entries whose indexes lie in `range`, without their commands, which hold the written keys and values.
     pub(in crate::raft::wal) fn outline(&self, range: Range<u64>) -> Vec<Fetched> {
         let indexes = range.start.max(self.first)..range.end.min(self.next_index());
         let slots = indexes.map(|index| &self.slots[(index - self.first) as usize]);
