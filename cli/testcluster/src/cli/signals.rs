@@ -27,14 +27,19 @@ const FORWARDED: [Signal; 6] = [
     Signal::SIGUSR2,
 ];
 
+/// The signals that a terminal sends for a key press.
+const KEYS: [Signal; 2] = [Signal::SIGINT, Signal::SIGQUIT];
+
 /// How long the other processes of a command may go on after a signal has ended its first process.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The argument of `kill` that reaches the command: its process ID, or the negated ID of its process group. It is 0 while
 /// no command runs.
 static TARGET: AtomicI32 = AtomicI32::new(0);
-/// The signals that have arrived while no command was running, with one bit for each number.
+/// The signals that other processes have sent while no command was running, with one bit for each number.
 static PENDING: AtomicU32 = AtomicU32::new(0);
+/// The signals that the terminal has sent while no command was running, with one bit for each number.
+static PENDING_KEY_PRESSES: AtomicU32 = AtomicU32::new(0);
 
 /// The process group in which the command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,10 +81,14 @@ pub(super) fn supervise(mut command: Command, group: Group) -> io::Result<ExitSt
     if group == Group::Own {
         command.process_group(0);
     }
+    inherit_key_presses(&mut command);
     let mut child = command.spawn()?;
     let target = group.target(child.id().cast_signed());
     TARGET.store(target, SeqCst);
-    let pending = PENDING.swap(0, SeqCst);
+    let mut pending = PENDING.swap(0, SeqCst);
+    if group == Group::Own {
+        pending |= PENDING_KEY_PRESSES.load(SeqCst);
+    }
     for signal in FORWARDED {
         if pending & bit(signal) != 0 {
             let _ = kill(Pid::from_raw(target), signal);
@@ -92,6 +101,28 @@ pub(super) fn supervise(mut command: Command, group: Group) -> io::Result<ExitSt
     }
     TARGET.store(0, SeqCst);
     status
+}
+
+/// Lets the child itself act on the key presses that came before it executes `command`.
+///
+/// This process cannot tell whether a key was pressed just before the fork or just after it, when the terminal has signalled the
+/// child too. The child can, because its copy of [`PENDING_KEY_PRESSES`] has only what the command would miss.
+#[expect(
+    unsafe_code,
+    reason = "no safe function runs code between fork and exec"
+)]
+fn inherit_key_presses(command: &mut Command) {
+    let raise_pending = || {
+        for signal in KEYS.into_iter().filter(|signal| !is_ignored(*signal)) {
+            set_handler(signal, SigHandler::SigDfl)?;
+            if PENDING_KEY_PRESSES.load(SeqCst) & bit(signal) != 0 {
+                raise(signal)?;
+            }
+        }
+        Ok(())
+    };
+    // SAFETY: the closure allocates nothing, and calls only sigaction and raise, which are async-signal-safe.
+    unsafe { command.pre_exec(raise_pending) };
 }
 
 /// Kills what is left in the command's own process group, which a CI system that kills the group of `run` would miss.
@@ -118,14 +149,19 @@ extern "C" fn forward(number: c_int, info: *mut libc::siginfo_t, _context: *mut 
     let Ok(signal) = Signal::try_from(number) else {
         return;
     };
-    let target = TARGET.load(SeqCst);
-    if target == 0 {
-        PENDING.fetch_or(bit(signal), SeqCst);
-        return;
-    }
     // SAFETY: a handler that was installed with `SA_SIGINFO` gets a valid pointer.
     let info = unsafe { &*info };
-    let is_key_press = matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && is_from_kernel(info);
+    let is_key_press = KEYS.contains(&signal) && is_from_kernel(info);
+    let target = TARGET.load(SeqCst);
+    if target == 0 {
+        let pending = if is_key_press {
+            &PENDING_KEY_PRESSES
+        } else {
+            &PENDING
+        };
+        pending.fetch_or(bit(signal), SeqCst);
+        return;
+    }
     // A command may leave the group that it was started in, as `timeout` does.
     let shares_group = target > 0 && getpgid(Some(Pid::from_raw(target))) == Ok(getpgrp());
     if !(is_key_press && shares_group) {
