@@ -29,7 +29,7 @@ pub use corten_base::tls::external::{Identity, Trust};
 pub use credentials::Credentials;
 pub use destination::{Address, Destination, Resolver, ServiceReference, Unresolved};
 
-use crate::dial::{self, Purpose};
+use crate::dial::{self, Payer, Purpose};
 use crate::http::request::{Body, full};
 use crate::http::respond::JSON;
 use pool::Pool;
@@ -218,7 +218,7 @@ impl Client {
     ) -> Result<Response<Bytes>, Error> {
         let call = self.describe(&request);
         let exchange = Box::pin(async {
-            let (head, body) = self.exchange(request).await?.into_parts();
+            let (head, body) = self.exchange(request, None).await?.into_parts();
             match corten_base::body::read(body, limit_bytes).await {
                 Ok(body) => Ok(Response::from_parts(head, body)),
                 Err(error) if error.is::<LengthLimitError>() => {
@@ -240,9 +240,15 @@ impl Client {
     /// Sends a request, whose URI must be just a path and query, and returns as soon as the response headers arrive,
     /// whatever the status. The connection can then be upgraded. The caller must limit the time and the size of the
     /// response.
-    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Error> {
+    ///
+    /// A request with a `payer` gets a connection of its own, which is charged to that tenant and ends with the response.
+    pub async fn send(
+        &self,
+        request: Request<Body>,
+        payer: Option<&Payer>,
+    ) -> Result<Response<Incoming>, Error> {
         let call = self.describe(&request);
-        let outcome = Box::pin(self.exchange(request)).await;
+        let outcome = Box::pin(self.exchange(request, payer)).await;
         outcome.map_err(|reason| Error::Transport { call, reason })
     }
 
@@ -260,7 +266,11 @@ impl Client {
         }
     }
 
-    async fn exchange(&self, mut request: Request<Body>) -> Result<Response<Incoming>, String> {
+    async fn exchange(
+        &self,
+        mut request: Request<Body>,
+        payer: Option<&Payer>,
+    ) -> Result<Response<Incoming>, String> {
         request.headers_mut().insert(HOST, self.host.clone());
         if let Some(token) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, token.clone());
@@ -271,7 +281,9 @@ impl Client {
         addresses.truncate(ENDPOINTS_TRIED_MAX);
         let mut failure = String::new();
         for (index, address) in addresses.iter().enumerate() {
-            while let Some(mut sender) = self.pool.take(address) {
+            while payer.is_none()
+                && let Some(mut sender) = self.pool.take(address)
+            {
                 match sender.try_send_request(request).await {
                     Ok(response) => {
                         self.pool.put(address, sender);
@@ -288,10 +300,12 @@ impl Client {
             } else {
                 FAILOVER_TIMEOUT
             };
-            match tokio::time::timeout(limit, self.connect(address)).await {
+            match tokio::time::timeout(limit, self.connect(address, payer)).await {
                 Ok(Ok(mut sender)) => {
                     let response = sender.send_request(request).await;
-                    self.pool.put(address, sender);
+                    if payer.is_none() {
+                        self.pool.put(address, sender);
+                    }
                     return response.map_err(|error| with_cause(&error));
                 }
                 Ok(Err(reason)) => failure = reason,
@@ -301,10 +315,14 @@ impl Client {
         Err(failure)
     }
 
-    async fn connect(&self, address: &Address) -> Result<SendRequest<Body>, String> {
+    async fn connect(
+        &self,
+        address: &Address,
+        payer: Option<&Payer>,
+    ) -> Result<SendRequest<Body>, String> {
         let failed = |error: std::io::Error| format!("dial tcp {address}: {error}").to_lowercase();
         let stream = match &self.resolver {
-            Some(resolver) => resolver.connect(address, self.purpose).await,
+            Some(resolver) => resolver.connect(address, self.purpose, payer).await,
             None => dial::direct(&address.host, address.port).await,
         };
         let stream = stream.map_err(failed)?;

@@ -175,7 +175,7 @@ impl Streaming {
 
 /// The tenant to which the caller's connection to a node or a pod is charged. `None` for an administrator, who must be
 /// able to reach the pods of a namespace that has used up its share.
-fn payer_of(caller: &Caller) -> Option<Payer> {
+pub(super) fn payer_of(caller: &Caller) -> Option<Payer> {
     compute::payer().filter(|_| !tenancy::acts_for_cluster(&caller.user))
 }
 

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use http::Uri;
 
 use super::Error;
-use crate::dial::{self, Connection, PodName, Purpose};
+use crate::dial::{self, Connection, Payer, PodName, Purpose};
 
 pub(super) const HTTPS_PORT: u16 = 443;
 
@@ -51,11 +51,13 @@ pub trait Resolver: Send + Sync {
     /// address.
     fn resolve(&self, service: &ServiceReference) -> Result<Vec<Address>, Unresolved>;
 
-    /// Connects to one of the addresses that [`Resolver::resolve`] has returned. By default it is dialed directly.
+    /// Connects to one of the addresses that [`Resolver::resolve`] has returned. By default it is dialed directly. A
+    /// stream through a node's tunnel is charged to the payer, or without one to the cluster.
     fn connect<'a>(
         &'a self,
         address: &'a Address,
         _purpose: Purpose,
+        _payer: Option<&'a Payer>,
     ) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(dial::direct(&address.host, address.port))
     }

@@ -1,7 +1,8 @@
 //! Refuses the writes that would make a namespace grow beyond its share while the API server is short of memory.
 //!
 //! Invariant: deletes, writes that do not grow an object, and renewals of Leases are never refused here, so the namespace
-//! can always stop its workloads and clean up.
+//! can always stop its workloads and clean up. Nor are the controllers' updates of endpoints, which would otherwise keep the
+//! addresses of pods that have ended, and lead to the pods of other tenants that get those addresses next.
 
 use corten_api::meta::NAMESPACE_NODE_LEASE;
 use corten_api::status::Status;
@@ -33,7 +34,11 @@ impl Registry {
             && (stored.is_some()
                 || target.namespace == NAMESPACE_NODE_LEASE
                 || acts_for_cluster(user));
-        if is_vital || target.namespace.is_empty() {
+        let is_update_of_endpoints = stored.is_some()
+            && matches!(target.descriptor.resource(), "endpoints" | "endpointslices")
+            && !target.descriptor.is_custom()
+            && acts_for_cluster(user);
+        if is_vital || is_update_of_endpoints || target.namespace.is_empty() {
             return Ok(());
         }
         let Some(shortage) = self.budget.shortage() else {

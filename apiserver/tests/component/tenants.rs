@@ -53,6 +53,19 @@ async fn until_held(api: &Api, holds: impl Fn(usize) -> bool) {
     .await;
 }
 
+/// Puts the namespace over its share on a server with a limit of 16 MiB. Memory is short until the result is dropped.
+async fn exceed_share(api: &Api) -> Vec<u8> {
+    let ballast = std::hint::black_box(vec![1_u8; 16 << 20]);
+    create(api, "dev", MAPS, &config_map("large", 4 * LARGE_BYTES)).await;
+    until_held(api, |held| held > 4 * LARGE_BYTES).await;
+    let is_short = async || {
+        let report = api.rest("admin", "GET", REPORT, None).await.json();
+        (report["roles"][0]["shareBytes"] == 167_772).then_some(())
+    };
+    until("the shortage is known", is_short).await;
+    ballast
+}
+
 #[tokio::test]
 async fn a_namespace_is_charged_for_its_objects_writes_and_watches_until_they_are_gone() {
     let api = start(0).await;
@@ -117,14 +130,7 @@ async fn a_namespace_over_its_share_cannot_grow_but_can_read_renew_and_clean_up(
     let api = start(16).await;
     let mut lease = json!({"metadata": {"name": "leader"}, "spec": {"holderIdentity": "a"}});
     create(&api, "dev", LEASES, &lease).await;
-    let _ballast = std::hint::black_box(vec![1_u8; 16 << 20]);
-    create(&api, "dev", MAPS, &config_map("large", 4 * LARGE_BYTES)).await;
-    until_held(&api, |held| held > 4 * LARGE_BYTES).await;
-    let is_short = async || {
-        let report = api.rest("admin", "GET", REPORT, None).await.json();
-        (report["roles"][0]["shareBytes"] == 167_772).then_some(())
-    };
-    until("the shortage is known", is_short).await;
+    let _ballast = exceed_share(&api).await;
 
     let refused = api
         .rest("dev", "POST", MAPS, Some(&config_map("more", 1)))
@@ -173,4 +179,23 @@ async fn a_namespace_over_its_share_cannot_grow_but_can_read_renew_and_clean_up(
     assert_eq!(api.rest("dev", "DELETE", &large, None).await.code, 200);
     until_held(&api, |held| held < LARGE_BYTES).await;
     create(&api, "dev", MAPS, &config_map("more", 1)).await;
+}
+
+#[tokio::test]
+async fn the_endpoints_of_a_namespace_over_its_share_still_follow_its_pods() {
+    const ENDPOINTS: &str = "/api/v1/namespaces/careless/endpoints";
+    let endpoints = |count: u8| {
+        let addresses = (1..=count).map(|number| json!({"ip": format!("10.244.0.{number}")}));
+        let subset = json!({"addresses": Vec::from_iter(addresses), "ports": [{"port": 80}]});
+        json!({"metadata": {"name": "web"}, "subsets": [subset]})
+    };
+    let api = start(16).await;
+    create(&api, "admin", ENDPOINTS, &endpoints(1)).await;
+    let _ballast = exceed_share(&api).await;
+
+    let web = format!("{ENDPOINTS}/web");
+    for (user, code) in [("dev", 403), ("admin", 200)] {
+        let reply = api.rest(user, "PUT", &web, Some(&endpoints(250))).await;
+        assert_eq!(reply.code, code, "{user}: {}", reply.json());
+    }
 }

@@ -32,7 +32,8 @@ const PROXY_STREAMS_MAX: u64 = 256;
 const WEBHOOK_STREAMS_MAX: u64 = 256;
 /// The number of connections through one tunnel to aggregated API servers. Each watch holds one.
 ///
-/// Beyond this limit, the API server tries another pod of the aggregated server, or the request fails with 503.
+/// Beyond this limit, the API server tries another pod of the aggregated server, or the request fails with 503. From 80 %
+/// of it on, so do the watches of the namespaces that have most.
 const AGGREGATION_STREAMS_MAX: u64 = 512;
 /// The largest size in bytes of the headers of a node's answer.
 const HEADER_BYTES_MAX: u32 = 8 << 10;

@@ -20,7 +20,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use super::Aggregator;
 use crate::access::authn::front_proxy;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
-use crate::handlers::streaming::{forwarded_headers, pipe};
+use crate::handlers::streaming::{forwarded_headers, payer_of, pipe};
 use crate::http::request::{Body, decode, empty, query_pairs, relayed};
 use crate::http::respond::JSON;
 use crate::http::verb::Verb;
@@ -148,8 +148,14 @@ impl Backend {
             .headers()
             .contains_key(UPGRADE)
             .then(|| hyper::upgrade::on(&mut request));
+        // Other requests end within a minute, and share the pooled connections.
+        let is_long_running = caller.info.verb == Verb::Watch || upgrade.is_some();
+        let payer = payer_of(caller).filter(|_| is_long_running);
         let response = client
-            .send(outgoing(caller, request, upgrade.is_some())?)
+            .send(
+                outgoing(caller, request, upgrade.is_some())?,
+                payer.as_ref(),
+            )
             .await;
         let mut response = response.map_err(|error| {
             let error = &error.to_string();

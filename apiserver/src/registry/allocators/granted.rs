@@ -11,14 +11,6 @@ use corten_json::Value;
 use super::{PORT_PREFIX, PortRange, ports_of};
 use crate::storage::cache::Snapshot;
 
-/// The number of ports of one LoadBalancer Service on the nodes' addresses that lie in the range of node ports, and that
-/// no other Service can get as a node port.
-///
-/// Beyond this limit, a further port is safe only if the Service also has it as its own `nodePort`.
-///
-/// No ResourceQuota counts these ports, so without a limit one Service could block all node ports of the cluster.
-const PORTS_MAX: usize = 16;
-
 /// The ports of `range` that `service` has on the nodes' addresses.
 pub(super) fn ports(service: &Value, range: PortRange) -> impl Iterator<Item = u16> + '_ {
     let status = service.at("status");
@@ -32,7 +24,6 @@ pub(super) fn ports(service: &Value, range: PortRange) -> impl Iterator<Item = u
         .flat_map(|address| address.list("ports"))
         .filter_map(|port| u16::try_from(port.int("port")?).ok())
         .filter(move |port| range.contains(*port))
-        .take(PORTS_MAX)
 }
 
 /// Refuses a node port that `service` newly asks for, if another Service has that port on the nodes' addresses. `key` is

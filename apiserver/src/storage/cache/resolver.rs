@@ -15,7 +15,7 @@ use corten_json::Value;
 use futures::future::BoxFuture;
 
 use super::Caches;
-use crate::dial::{self, Connection, Dialer, Node, PodName, Purpose};
+use crate::dial::{self, Connection, Dialer, Node, Payer, PodName, Purpose};
 use crate::outbound::{Address, Resolver, ServiceReference, Unresolved};
 
 impl Caches {
@@ -70,6 +70,7 @@ impl Resolver for Caches {
         &'a self,
         address: &'a Address,
         purpose: Purpose,
+        payer: Option<&'a Payer>,
     ) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
             let (Some(dialer), Some(pod), Ok(ip)) =
@@ -79,7 +80,9 @@ impl Resolver for Caches {
             };
             let address = SocketAddr::new(ip, address.port);
             let node = self.node_of(pod, address);
-            dialer.pod(node.as_ref(), pod, address, purpose, None).await
+            dialer
+                .pod(node.as_ref(), pod, address, purpose, payer)
+                .await
         })
     }
 }

@@ -281,8 +281,8 @@ async fn grant(api: &Api, name: &str, ports: &[u16], reason: &str) {
 #[tokio::test]
 async fn a_node_port_does_not_take_a_load_balancers_port_on_the_nodes() {
     let api =
-        Api::start(|config| config.service_node_port_range = Some("30000-30017".to_owned())).await;
-    // Only the first 16 ports of a Service are kept free, and none of a Service with an address from a pool.
+        Api::start(|config| config.service_node_port_range = Some("30000-30018".to_owned())).await;
+    // The ports of a Service with an address from a pool stay available as node ports.
     grant(
         &api,
         "many",
@@ -297,12 +297,12 @@ async fn a_node_port_does_not_take_a_load_balancers_port_on_the_nodes() {
             json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": node_port}]}),
         )
     };
-    let reply = post(&api, SERVICES, service("asks", 30_000)).await;
+    let reply = post(&api, SERVICES, service("asks", 30_016)).await;
     expect(&reply, 422, "allocated to a LoadBalancer Service");
     for name in ["first", "second"] {
         let created = create(&api, SERVICES, service(name, 0)).await;
         assert!(
-            created["spec"]["ports"][0]["nodePort"].as_u64() > Some(30_015),
+            created["spec"]["ports"][0]["nodePort"].as_u64() > Some(30_016),
             "{created}"
         );
     }

@@ -183,6 +183,23 @@ async fn the_aggregated_server_gets_authorized_requests_with_the_authenticated_u
     assert_eq!(stream.read_u32().await.unwrap(), 42);
 }
 
+// Only a connection that no other request shares can be charged to a tenant's share of a node's tunnel.
+#[tokio::test]
+async fn a_tenants_watch_of_an_aggregated_api_has_a_connection_of_its_own() {
+    let (api, remote) = start_tea().await;
+    for query in ["", "?watch=1", "?watch=1", ""] {
+        let path = format!("{CUPS}{query}");
+        expect(&api.rest("jane", "GET", &path, None).await, 200, "");
+    }
+    let seen = remote.take();
+    let watches = seen
+        .iter()
+        .filter(|it| it.head.uri.query() == Some("watch=1"));
+    let on_connection = |port| seen.iter().filter(|it| it.client_port == port).count();
+    let requests = watches.map(|watch| on_connection(watch.client_port));
+    assert_eq!(Vec::from_iter(requests), [1, 1]);
+}
+
 #[tokio::test]
 async fn discovery_and_openapi_include_the_aggregated_server() {
     let (api, _remote) = start_tea().await;
