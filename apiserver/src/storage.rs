@@ -17,13 +17,14 @@ mod presence;
 mod read_index;
 mod txn;
 mod watch;
+mod write_turns;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 pub use corten_api::meta::Revision;
-use corten_base::tenants::{FairPermit, FairSemaphore, Spent, Tenant};
+use corten_base::tenants::{Spent, Tenant};
 use corten_proto::etcd::{etcdserverpb as pb, mvccpb};
 pub use corten_proto::exemption::Exemption;
 
@@ -35,6 +36,7 @@ pub use watch::{Batch, Change, ProgressRequests, Watcher};
 
 use crate::fairness::compute;
 use crate::storage::crypt::{Crypt, CryptError};
+use crate::storage::write_turns::{WriteTurn, WriteTurns};
 
 /// The key prefix of all API objects in the store, the same as in upstream. The watch cache watches this prefix.
 pub const ROOT: &str = "/registry/";
@@ -42,13 +44,6 @@ pub const ROOT: &str = "/registry/";
 /// The number of keys in one page of a range read from the store. It keeps a response below the message size limit even
 /// with the largest objects.
 const PAGE: i64 = 500;
-
-/// The KiB of writes that one tenant, and all tenants together, may have on their way to the store. The store applies
-/// writes in their order of arrival, so a tenant's next write waits for at most this much.
-const WRITES_PER_TENANT_KIB: u32 = 1 << 10;
-const WRITES_KIB: u32 = 8 * WRITES_PER_TENANT_KIB;
-/// What a write costs the store apart from its size, as KiB.
-const WRITE_OVERHEAD_KIB: u32 = 4;
 
 /// Converts etcd's signed revision, which is never negative.
 fn revision_of(number: i64) -> Revision {
@@ -223,8 +218,7 @@ struct Inner {
     crypt: Crypt,
     leases: leases::Buckets,
     read_index: read_index::ReadIndex,
-    /// Makes the tenants' writes take turns, by their size in KiB.
-    writes: FairSemaphore,
+    writes: WriteTurns,
 }
 
 impl Store {
@@ -236,7 +230,7 @@ impl Store {
                 crypt: crypt.unwrap_or_default(),
                 leases: leases::Buckets::default(),
                 read_index: read_index::ReadIndex::default(),
-                writes: FairSemaphore::new(WRITES_KIB, WRITES_PER_TENANT_KIB),
+                writes: WriteTurns::default(),
             }),
         }
     }
@@ -388,7 +382,7 @@ impl Store {
 
     /// Charges a write of `bytes` to the tenant of the current request, and waits for that tenant's turn. The server's own
     /// writes and those of the cluster do not wait.
-    async fn turn_to_write(&self, bytes: usize) -> Option<FairPermit> {
+    async fn turn_to_write(&self, bytes: usize) -> Option<WriteTurn<'_>> {
         let account = compute::account()?;
         account.spend(Spent {
             written_bytes: bytes as u64,
@@ -397,8 +391,7 @@ impl Store {
         if *account.tenant() == Tenant::CLUSTER {
             return None;
         }
-        let size = u32::try_from(bytes >> 10).unwrap_or(WRITES_KIB) + WRITE_OVERHEAD_KIB;
-        Some(self.inner.writes.acquire(account.tenant(), size).await)
+        Some(self.inner.writes.acquire(account.tenant(), bytes).await)
     }
 
     /// Follows all changes below a prefix, from a revision on (inclusive).

@@ -12,6 +12,7 @@ use crate::text::size;
 
 /// The figures in one role from which a tenant counts as busy. A rollout of an ordinary application stays far below them.
 const CORES_MIN: f64 = 0.3;
+const WRITTEN_BYTES_PER_SECOND_MIN: f64 = 4.0 * 1024.0 * 1024.0;
 const WAITING_MIN: u64 = 100;
 const OPEN_MIN: u64 = 2000;
 
@@ -70,6 +71,11 @@ fn busy(role: &RoleUsage, usage: &Usage) -> Option<Cause> {
         format!(
             "{tenant} takes {:.1} CPU cores in the {role}, for {:.0} operations a second",
             usage.cores, usage.operations_per_second
+        )
+    } else if usage.written_bytes_per_second >= WRITTEN_BYTES_PER_SECOND_MIN {
+        format!(
+            "{tenant} writes {:.0} MiB a second to the store",
+            usage.written_bytes_per_second / f64::from(1 << 20)
         )
     } else if usage.waiting >= WAITING_MIN {
         format!(

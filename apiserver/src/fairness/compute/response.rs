@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -19,6 +20,9 @@ use crate::http::respond::Buffering;
 
 /// The memory that is charged for an open stream, in bytes. A watch whose client does not read takes about as much.
 const STREAM_BYTES: u64 = 16 << 10;
+/// The CPU time that is charged for encrypting and sending one KiB of a list. The connection's task does that work for all its
+/// requests together, so it cannot be measured for one.
+const CPU_PER_KIB: Duration = Duration::from_nanos(600);
 /// The seconds after which a client may ask again for a stream that was refused.
 const RETRY_SECONDS: u32 = 5;
 
@@ -89,8 +93,12 @@ impl HttpBody for MeteredBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let (polled, cpu) = cpu_time_of(|| Pin::new(&mut self.body).poll_frame(context));
+        let bytes = match &polled {
+            Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, Bytes::len),
+            _ => 0,
+        };
         self.account.spend(Spent {
-            cpu,
+            cpu: cpu + CPU_PER_KIB.mul_f64(bytes as f64 / 1024.0),
             ..Spent::default()
         });
         polled

@@ -16,6 +16,10 @@
 # says: user:ann takes 0.8 CPU cores in the apiserver
 - {kind: Tenants, roles: [{role: apiserver, tenants: [{tenant: "user:ann", cores: 0.81, operationsPerSecond: 950}]}]}
 
+# ask: -A
+# says: ci writes 6 MiB a second to the store
+- {kind: Tenants, roles: [{role: apiserver, tenants: [{tenant: ci, cores: 0.1, writtenBytesPerSecond: 6300000}]}]}
+
 # Much memory is no problem while there is enough, and the cluster's own work is nobody's fault.
 # ask: -A
 # says: no problem was found
