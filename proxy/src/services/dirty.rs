@@ -6,11 +6,19 @@ use std::collections::{BTreeSet, HashSet};
 use corten_base::tenants::{FairQueue, Tenant};
 use corten_client::ObjectName;
 
+/// The most changed Services with which a namespace counts as having no backlog.
+const FEW: usize = 16;
+/// How many batches in a row may leave out the namespaces with a backlog. A new Service often needs two batches, because its
+/// endpoints come a moment later.
+const SMALL_BATCHES_MAX: u32 = 2;
+
 /// A queue in which each Service is at most once.
 #[derive(Default)]
 pub(super) struct Dirty {
     queue: FairQueue<ObjectName>,
     queued: HashSet<ObjectName>,
+    /// How many of the last batches have left out the namespaces with a backlog.
+    small_batches: u32,
 }
 
 impl Dirty {
@@ -22,9 +30,22 @@ impl Dirty {
         }
     }
 
-    /// Takes the next `count` Services, or all if there are fewer.
+    /// Takes all Services if there are at most `count`. Otherwise the namespaces without a backlog get a batch of their own,
+    /// because the kernel applies a small transaction sooner than a full one.
     pub(super) fn take(&mut self, count: usize) -> BTreeSet<ObjectName> {
-        let next = || self.queued.take(&self.queue.pop()?.1);
+        let mut first = HashSet::new();
+        if self.queued.len() > count && self.small_batches < SMALL_BATCHES_MAX {
+            let backlog = self.queue.backlog().into_iter();
+            first
+                .extend(backlog.filter_map(|(tenant, waiting)| (waiting <= FEW).then_some(tenant)));
+        }
+        self.small_batches = if first.is_empty() {
+            0
+        } else {
+            self.small_batches + 1
+        };
+        let is_next = |tenant: &Tenant| first.is_empty() || first.contains(tenant);
+        let next = || self.queued.take(&self.queue.pop_if(is_next)?.1);
         std::iter::from_fn(next).take(count).collect()
     }
 
@@ -43,8 +64,21 @@ mod tests {
         let mut dirty = Dirty::default();
         dirty.extend(many().chain(many()));
         dirty.extend([ObjectName::new("quiet", "web")]);
-        assert!(dirty.take(2).contains(&ObjectName::new("quiet", "web")));
-        assert_eq!(dirty.take(usize::MAX).len(), 2999);
+        assert_eq!(dirty.take(250), [ObjectName::new("quiet", "web")].into());
+        assert_eq!(dirty.take(usize::MAX).len(), 3000);
         assert!(dirty.is_empty());
+    }
+
+    #[test]
+    fn a_backlog_advances_although_another_namespace_always_has_a_change() {
+        let quiet = ObjectName::new("quiet", "web");
+        let mut dirty = Dirty::default();
+        dirty.extend((0..3000).map(|number| ObjectName::new("careless", number.to_string())));
+        for expected in [1, 1, 250, 1, 1, 250] {
+            dirty.extend([quiet.clone()]);
+            let batch = dirty.take(250);
+            assert!(batch.contains(&quiet));
+            assert_eq!(batch.len(), expected);
+        }
     }
 }
