@@ -157,8 +157,8 @@ pub struct Config {
     /// the limit of the server's cgroup, or three quarters of the host's memory if that is less.
     #[arg(long)]
     pub memory_limit: Option<std::num::NonZeroU32>,
-    /// A directory on a disk, where large objects that nobody reads are kept in an encrypted temporary file. If it is unfit
-    /// for that, they stay in memory. Default: `/var/tmp`.
+    /// A directory on a disk, where Events and large objects that nobody reads are kept in an encrypted temporary file. If it is
+    /// unfit for that, they stay in memory. Default: `/var/tmp`.
     #[arg(long)]
     pub spill_dir: Option<PathBuf>,
     /// How long changes of objects are kept for `corten history` and `corten undo`, such as 24h or 90m. With 0, no

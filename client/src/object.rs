@@ -77,7 +77,12 @@ impl Decode for PartialObject {
     // `from_json` is implemented explicitly instead of using the trait's default. The parsing code is thus compiled
     // once, in this crate, and not in each crate that calls it.
     fn from_json(json: &[u8]) -> serde_json::Result<Self> {
-        serde_json::from_slice(json)
+        let mut object: Self = serde_json::from_slice(json)?;
+        // A decoded list has room for four items, and most objects have one owner.
+        if let Some(owners) = &mut object.metadata.owner_references {
+            owners.shrink_to_fit();
+        }
+        Ok(object)
     }
 }
 

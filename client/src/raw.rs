@@ -19,9 +19,9 @@ use crate::object::{PartialObject, Revision, Target, without_managed_fields};
 use crate::options::{DeleteOptions, ListOptions, Patch};
 use crate::rest::path_of;
 
-/// The maximum number of objects in one page of a list. It is large enough to need few round trips, and small enough
-/// not to hold the server's snapshot long.
-const PAGE_LIMIT: i64 = 2_000;
+/// The maximum number of objects in one page of a list. Server and client each hold a page twice while they encode or
+/// decode it, and a page of pods takes about 1 MiB.
+const PAGE_LIMIT: i64 = 200;
 
 type Stub = wire::resources_client::ResourcesClient<tonic::transport::Channel>;
 

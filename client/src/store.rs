@@ -269,6 +269,13 @@ impl Store {
         self.count
     }
 
+    fn set_count(&mut self, count: usize) {
+        self.count = count;
+        if let Some(compression) = &self.compression {
+            compression.objects.store(count, Ordering::Relaxed);
+        }
+    }
+
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
@@ -303,7 +310,7 @@ impl Store {
         }
         let object = new.object;
         let Some(Version { object: old, .. }) = old else {
-            self.count += 1;
+            self.set_count(self.count + 1);
             return self.subscribers.delivery(vec![Change::Added(object)]);
         };
         let changes = if old.object_meta().uid == object.object_meta().uid {
@@ -359,7 +366,7 @@ impl Store {
         if self.objects.get(namespace).is_some_and(BTreeMap::is_empty) {
             self.objects.remove(namespace);
         }
-        self.count -= 1;
+        self.set_count(self.count - 1);
         let cached = Version::of(cached, self.reader());
         for index in &mut self.indexes {
             index.replace(Some(&cached), None);

@@ -146,7 +146,7 @@ impl Caches {
     fn start(client: &Client, shutdown: &Shutdown) -> Self {
         Self {
             pods: Cache::start(client, CacheOptions::all(), shutdown),
-            nodes: Cache::start(client, CacheOptions::all(), shutdown),
+            nodes: Cache::start(client, CacheOptions::all().compressed(), shutdown),
             namespaces: Cache::start(client, CacheOptions::all(), shutdown),
             budgets: Cache::start(client, CacheOptions::all(), shutdown),
             services: Cache::start(client, CacheOptions::all(), shutdown),

@@ -64,14 +64,20 @@ fn shrunk(mut pod: core::v1::Pod) -> core::v1::Pod {
             .chain(&mut spec.containers)
         {
             shrink(&mut container.env);
+            shrink(&mut container.ports);
             shrink(&mut container.volume_mounts);
         }
+        shrink(&mut spec.tolerations);
         shrink(&mut spec.volumes);
     }
     if let Some(status) = &mut pod.status {
         shrink(&mut status.conditions);
-        shrink(&mut status.container_statuses);
-        shrink(&mut status.init_container_statuses);
+        for container in shrink(&mut status.init_container_statuses)
+            .iter_mut()
+            .chain(shrink(&mut status.container_statuses))
+        {
+            shrink(&mut container.volume_mounts);
+        }
     }
     pod
 }

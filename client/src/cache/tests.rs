@@ -317,6 +317,24 @@ async fn an_object_stays_decoded_only_while_it_is_read() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reading_all_objects_again_and_again_keeps_only_a_part_of_them_decoded() {
+    use crate::store::slot::DECODED_MIN;
+
+    let (cache, _shutdown) = compressed_pods().await;
+    for number in 0..DECODED_MIN + 100 {
+        let pod = pod_json("b", &number.to_string(), 8, "n1");
+        let pod = serde_json::from_value(pod).expect("a pod");
+        cache.put_for_test(pod).await;
+    }
+    let before = cache.list();
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(cache.list(), before);
+        assert_eq!(decoded(&cache), DECODED_MIN);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_object_that_json_would_change_stays_decoded() {
     let (cache, _shutdown) = compressed_pods().await;
     let mut pod = Pod::clone(&cache.get("a", "one").expect("cached"));

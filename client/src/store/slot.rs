@@ -3,6 +3,7 @@
 //!
 //! Invariant: every read of a slot gives an equal object, although not always the same `Arc`.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,6 +24,11 @@ const NEW_IDLE_SECONDS: u32 = 3;
 const READS_UNTIL_KEPT: u8 = 5;
 /// The seconds without a read after which such an object is dropped again.
 const USED_IDLE_SECONDS: u32 = 20;
+/// A cache keeps this many objects decoded for their readers, or one in [`DECODED_DIVISOR`] if that is more. A rollout of all
+/// workloads reads all pods again and again, and would otherwise keep them all decoded. The objects that came first keep their
+/// place, because replacing them in turn would make every read a miss.
+pub(crate) const DECODED_MIN: usize = 4000;
+const DECODED_DIVISOR: usize = 10;
 /// How many objects a sweep compresses before it lets other tasks run. Each takes some ten microseconds.
 const SWEEP_STEP: usize = 32;
 
@@ -41,6 +47,10 @@ pub(crate) struct Compression {
     epoch: Instant,
     /// The slots that hold a decoded object, and may drop it.
     decoded: Mutex<Vec<Weak<Slot>>>,
+    /// How many objects the last sweep has left decoded, and how many have been kept for their readers since.
+    kept: AtomicUsize,
+    /// The number of objects in the cache.
+    pub(super) objects: AtomicUsize,
     wakeup: Notify,
 }
 
@@ -94,6 +104,16 @@ impl Slot {
     }
 }
 
+impl State {
+    fn is_idle(&self, now: u32) -> bool {
+        let idle_max = match self.compressed {
+            None => NEW_IDLE_SECONDS,
+            Some(_) => USED_IDLE_SECONDS,
+        };
+        now.saturating_sub(self.read_at) >= idle_max
+    }
+}
+
 impl<'a> Reader<'a> {
     pub(crate) fn of(compression: Option<&'a Compression>) -> Self {
         Self {
@@ -114,8 +134,10 @@ impl<'a> Reader<'a> {
             } else {
                 0
             };
-            state.reads = earlier + 1;
-            if state.reads >= READS_UNTIL_KEPT {
+            state.reads = earlier.saturating_add(1);
+            if state.reads >= READS_UNTIL_KEPT
+                && self.compression.is_some_and(Compression::take_room)
+            {
                 state.object = Some(Arc::clone(&object));
                 state.reads = 0;
                 drop(state);
@@ -162,12 +184,23 @@ impl Compression {
             compressor: Compressor::default(),
             epoch: Instant::now(),
             decoded: Mutex::default(),
+            kept: AtomicUsize::new(0),
+            objects: AtomicUsize::new(0),
             wakeup: Notify::new(),
         }
     }
 
     fn now(&self) -> u32 {
         u32::try_from(self.epoch.elapsed().as_secs()).unwrap_or(u32::MAX)
+    }
+
+    /// Whether one more object may be kept decoded. If so, it is counted.
+    fn take_room(&self) -> bool {
+        self.kept.fetch_add(1, Ordering::Relaxed) < self.decoded_max()
+    }
+
+    fn decoded_max(&self) -> usize {
+        DECODED_MIN.max(self.objects.load(Ordering::Relaxed) / DECODED_DIVISOR)
     }
 
     /// Compresses the idle objects until the future is dropped. It sleeps while all are compressed.
@@ -187,34 +220,28 @@ impl Compression {
         let mut in_use = Vec::new();
         let mut compressed = 0;
         for slot in slots.iter().filter_map(Weak::upgrade) {
-            if !self.compress_if_idle(&mut slot.state.lock(), now) {
+            if in_use.len() < self.decoded_max() && !slot.state.lock().is_idle(now) {
                 in_use.push(Arc::downgrade(&slot));
                 continue;
             }
+            self.drop_decoded(&mut slot.state.lock());
             compressed += 1;
             if compressed % SWEEP_STEP == 0 {
                 tokio::task::yield_now().await;
             }
         }
-        self.decoded.lock().append(&mut in_use);
+        self.kept.store(in_use.len(), Ordering::Relaxed);
+        self.decoded.lock().splice(..0, in_use);
     }
 
-    /// Drops the decoded object if it is idle. Returns false if it is not, and must be looked at again.
-    fn compress_if_idle(&self, state: &mut State, now: u32) -> bool {
-        let idle_max = match state.compressed {
-            None => NEW_IDLE_SECONDS,
-            Some(_) => USED_IDLE_SECONDS,
-        };
-        if now.saturating_sub(state.read_at) < idle_max {
-            return false;
-        }
+    /// Drops the decoded object, unless it cannot be compressed.
+    fn drop_decoded(&self, state: &mut State) {
         if state.compressed.is_none() {
             state.compressed = state.object.as_deref().and_then(|it| self.compress(it));
         }
         if state.compressed.is_some() {
             state.object = None;
         }
-        true
     }
 
     /// `None` if the object's JSON would not give the same object back. It then stays decoded.

@@ -58,9 +58,6 @@ pub(super) fn partial(metadata: &str) -> Vec<u8> {
 
 /// Encodes an object from the watch cache as protobuf in Kubernetes' envelope.
 pub(super) fn item(item: &Item, descriptor: &Descriptor) -> Bytes {
-    if is_rarely_read(descriptor) {
-        return stored(&item.json(), descriptor);
-    }
     protobuf::envelope(
         &descriptor.api_version(),
         descriptor.kind(),
@@ -81,11 +78,17 @@ pub(super) fn stored(json: &[u8], descriptor: &Descriptor) -> Bytes {
 
 /// The protobuf message of an object from the watch cache, without an envelope. The encoding may be cached on the item.
 pub(super) fn item_message(item: &Item, descriptor: &Descriptor) -> Bytes {
+    if is_rarely_read(descriptor) {
+        return stored_message(&item.json(), descriptor).into();
+    }
     item.protobuf(|json| stored_message(json, descriptor))
 }
 
 /// The length of [`item_message`], in bytes.
 pub(super) fn item_length(item: &Item, descriptor: &Descriptor) -> usize {
+    if is_rarely_read(descriptor) {
+        return item_message(item, descriptor).len();
+    }
     item.protobuf_length(|json| stored_message(json, descriptor))
 }
 

@@ -22,7 +22,7 @@ use super::spill::SpillFile;
 /// How long a new version of an object stays plain. Watchers read it in this time, and so do most writes that replace it.
 const REST: Duration = Duration::from_secs(2);
 /// The bytes of new versions from which the oldest are compressed before they have rested.
-const RESTING_BYTES_MAX: usize = 8 << 20;
+const RESTING_BYTES_MAX: usize = 4 << 20;
 /// The bytes of JSON, with earlier versions, from which the objects of a resource are compressed at all. The roles, bindings and webhook
 /// configurations of most clusters stay below it, and are read for every request.
 pub(super) const RESOURCE_BYTES_MIN: usize = 256 << 10;
@@ -38,9 +38,15 @@ pub(super) struct Compression {
     pub(super) spill: OnceLock<SpillFile>,
 }
 
-/// The choice of bases for the objects of one resource. Secrets have none, so that no copy outlives a deleted Secret.
+/// How the objects of one resource are compressed together.
 #[derive(Clone, Debug)]
-pub(super) struct Siblings(Option<Arc<Compressor>>);
+pub(super) struct Siblings {
+    /// Chooses their bases. Secrets have none, so that no copy outlives a deleted Secret.
+    compressor: Option<Arc<Compressor>>,
+    /// Whether they share blocks of the spill file. That suits Events, which few clients read, and which expire in the order of
+    /// their writes, so that a block is freed as a whole.
+    share_blocks: bool,
+}
 
 #[derive(Debug)]
 struct Resting {
@@ -52,7 +58,10 @@ struct Resting {
 
 impl Siblings {
     pub(super) fn of(kind: &Descriptor) -> Self {
-        Self((kind.resource() != "secrets").then(Arc::default))
+        Self {
+            compressor: (kind.resource() != "secrets").then(Arc::default),
+            share_blocks: kind.resource() == "events" && !kind.is_custom(),
+        }
     }
 }
 
@@ -77,7 +86,19 @@ impl Compression {
 
     /// Compresses `item` now. That may write to the spill file, and so must not be done on an async worker.
     pub(super) fn now(&self, item: &Item, siblings: &Siblings) {
-        item.compress(siblings.0.as_deref(), self.spill.get());
+        item.compress(siblings.compressor.as_deref(), self.spill.get());
+    }
+
+    /// Moves `items`, which have just been compressed, to the spill file if their resource's objects share its blocks. Must not
+    /// be done on an async worker.
+    pub(super) fn spill_together<'a>(
+        &self,
+        items: impl Iterator<Item = &'a Item>,
+        siblings: &Siblings,
+    ) {
+        if let Some(spill) = self.spill.get().filter(|_| siblings.share_blocks) {
+            Item::spill_together(items, spill);
+        }
     }
 
     /// Lets [`Compression::run`] look for work soon.
@@ -123,15 +144,18 @@ impl Compression {
     }
 
     fn work(&self, rested: Vec<Resting>, encodings: Option<&EncodingCache>) {
+        let mut sharing_blocks = Vec::new();
         for Resting { item, siblings, .. } in rested {
             if let Some(item) = item.upgrade() {
                 self.now(&item, &siblings);
+                sharing_blocks.extend(siblings.share_blocks.then_some(item));
             }
         }
         if let Some(encodings) = encodings {
             encodings.expire(std::time::Instant::now());
         }
         if let Some(spill) = self.spill.get() {
+            Item::spill_together(sharing_blocks.iter().map(|item| &**item), spill);
             spill.free_dropped();
         }
     }

@@ -331,14 +331,17 @@ pub(super) async fn decode_page(
     let budget = Arc::clone(cache.budget());
     let siblings = cache.siblings.clone();
     let decode = move |values: &[Stored]| {
-        Vec::from_iter(values.iter().map(|stored| {
+        let items = Vec::from_iter(values.iter().map(|stored| {
             let key = &stored.key[prefix_bytes..];
             let item = Item::decode(&descriptor, key, &stored.value, stored.mod_revision)?;
             if is_large {
                 budget.compression.now(&item, &siblings);
             }
             Ok(item.on(&budget.encodings))
-        }))
+        }));
+        let readable = items.iter().flatten().map(|item| &**item);
+        budget.compression.spill_together(readable, &siblings);
+        items
     };
     if !is_large {
         return decode(page);

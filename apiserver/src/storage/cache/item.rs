@@ -257,6 +257,13 @@ impl Item {
             siblings.compress(family, &document.image())
         };
         self.json.compress(compress, spill);
+        // The encoding was made for the watchers of the write. A client that keeps reading the object gets it cached again.
+        self.clear_protobuf();
+    }
+
+    /// Moves compressed `items` to shared blocks of `spill`. Must not run on an async worker.
+    pub(super) fn spill_together<'a>(items: impl Iterator<Item = &'a Self>, spill: &SpillFile) {
+        Json::spill_together(items.map(|item| &item.json), spill);
     }
 
     fn derived(&self) -> &Derived {
@@ -388,7 +395,7 @@ fn name_start(key: &str, namespace: &str, name: &str) -> Option<u8> {
     u8::try_from(prefix.len()).ok().filter(|_| is_own)
 }
 
-/// Whether objects of this kind are so rarely read that caching the encodings that a write has computed does not pay.
+/// Whether objects of this kind are so rarely read that caching their protobuf does not pay.
 /// Events and Leases account for most writes, and have few readers.
 pub fn is_rarely_read(kind: &Descriptor) -> bool {
     matches!(kind.resource(), "events" | "leases")

@@ -98,7 +98,7 @@ impl Collector for CacheCollector {
             ),
             (
                 "apiserver_watch_cache_spilled_bytes",
-                "Bytes of the large objects that the watch cache keeps in a file.",
+                "Bytes of the Events and large objects that the watch cache keeps in a file.",
                 (budget.compression.spill.get()).map_or(0, |spill| spill.bytes() as usize),
             ),
             (

@@ -1,4 +1,4 @@
-//! A temporary file for the large objects of the watch cache that nobody is reading. The kernel keeps its pages only while
+//! A temporary file for the Events and the large objects of the watch cache that nobody is reading. The kernel keeps its pages only while
 //! it has memory to spare. `docs/decisions/0083-memory-follows-the-work.md` says why they are not read from the store.
 //!
 //! Invariant: the file has no name, and its key exists only in this process's memory, so no Secret can be read from the disk.
@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 use parking_lot::Mutex;
 
 /// Extents begin at multiples of this, so that each can give its blocks back to the file system.
 const BLOCK_BYTES: u64 = 4096;
+/// The bytes that fit into an extent of one block, beside its authentication tag.
+pub(super) const BLOCK_CAPACITY: usize = BLOCK_BYTES as usize - MAX_TAG_LEN;
 /// The offset from which a new file is begun. Offsets are never used twice, and ext4 ends a file at 16 TiB.
 const FILE_BYTES_MAX: u64 = 1 << 40;
 /// The free space of the file system below which objects stay in memory. The store may need that space.
@@ -44,7 +46,7 @@ struct Segment {
     key: LessSafeKey,
 }
 
-/// The bytes of one object in the spill file.
+/// The bytes of one large object in the spill file, or of several small ones.
 #[derive(Debug)]
 pub(super) struct Extent {
     segment: Arc<Segment>,
@@ -72,22 +74,26 @@ impl SpillFile {
         self.shared.bytes.load(Ordering::Relaxed)
     }
 
-    /// Writes `bytes` to the file. `None` if the disk is nearly full or fails, and the caller must then keep them. Blocks.
-    pub(super) fn write(&self, bytes: &[u8]) -> Option<Extent> {
-        let written = self.try_write(bytes);
+    /// Writes `parts` to one extent, without gaps. `None` if the disk is nearly full or fails, and the caller must then keep
+    /// them. Blocks.
+    pub(super) fn write(&self, parts: &[&[u8]]) -> Option<Extent> {
+        let written = self.try_write(parts);
         written
-            .inspect_err(|error| tracing::debug!(%error, "a large object stays in memory"))
+            .inspect_err(|error| tracing::debug!(%error, "an object stays in memory"))
             .ok()
     }
 
-    fn try_write(&self, bytes: &[u8]) -> io::Result<Extent> {
-        let extent = self.allocate(bytes.len() + AES_256_GCM.tag_len())?;
+    fn try_write(&self, parts: &[&[u8]]) -> io::Result<Extent> {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        let extent = self.allocate(length + AES_256_GCM.tag_len())?;
         let Segment { file, key } = &*extent.segment;
         if system::free_bytes(file)? < FREE_BYTES_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut sealed = Vec::with_capacity(extent.length);
-        sealed.extend_from_slice(bytes);
+        for part in parts {
+            sealed.extend_from_slice(part);
+        }
         key.seal_in_place_append_tag(extent.nonce(), Aad::empty(), &mut sealed)
             .map_err(io::Error::other)?;
         file.write_all_at(&sealed, extent.offset)?;
@@ -254,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_disk_holds_neither_a_name_nor_plain_text() {
-        let extent = spill_file().write(&TEXT.repeat(1000)).expect("written");
+        let extent = spill_file().write(&[&TEXT.repeat(1000)]).expect("written");
         assert_eq!(extent.read(), TEXT.repeat(1000));
         let file = &extent.segment.file;
         let mut raw = vec![0; extent.length];
@@ -266,7 +272,7 @@ mod tests {
     #[test]
     fn a_dropped_extent_gives_its_blocks_back_and_leaves_its_neighbours_intact() {
         let spill = spill_file();
-        let write = |byte| spill.write(&[byte; 100_000]).expect("written");
+        let write = |byte| spill.write(&[&[byte; 100_000]]).expect("written");
         let [first, second, third] = [1, 2, 3].map(write);
         let blocks = || first.segment.file.metadata().expect("metadata").blocks();
         let before = blocks();
@@ -281,7 +287,7 @@ mod tests {
 
     #[test]
     fn damage_is_an_error_and_never_other_bytes() {
-        let extent = spill_file().write(TEXT).expect("written");
+        let extent = spill_file().write(&[TEXT]).expect("written");
         let file = &extent.segment.file;
         file.write_all_at(&[0; 8], 3).expect("overwritten");
         assert!(extent.try_read().is_err());

@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FULL_FILE_BYTES: u64 = 128 << 20;
 /// The reads and writes per second from which those two caches have their full size. Below that, the lookups that a
 /// smaller cache misses cost little CPU time in all.
-const FULL_REQUESTS: u64 = 8_000;
+const FULL_REQUESTS: u64 = 16_000;
 /// The smallest size of those two caches in bytes. Each of their shards must hold a filter block or a large value.
 const CACHE_BYTES_MIN: usize = 4 << 20;
 /// The smallest size in bytes of the log's cache, which otherwise holds the writes of half a second. That is long
@@ -175,7 +175,7 @@ mod tests {
                 "a small cluster at work",
                 [32, 32, 16],
                 20,
-                load(2_000, 8),
+                load(4_000, 8),
                 [8, 8, 4],
             ),
             ("full load", [32, 32, 16], 1, load(20_000, 60), [32, 32, 16]),

@@ -59,6 +59,39 @@ fn every_form_gives_the_object_back_and_a_change_of_the_tree_stays_private() {
 }
 
 #[test]
+fn events_share_blocks_of_the_spill_file_which_are_freed_with_their_last_event() {
+    let compression = Compression::default();
+    let spill = SpillFile::create(Path::new("/var/tmp")).expect("a spill file");
+    let spill = compression.spill.get_or_init(|| spill);
+    for (resource, count, blocks) in [
+        ("pods", 100, 0..1),
+        ("events", 5, 0..1),
+        ("events", 100, 7..12),
+    ] {
+        let object =
+            |_| json!({"metadata": {"name": "a"}, "message": noise(300) + &"a".repeat(1000)});
+        let objects = Vec::from_iter((0..count).map(object));
+        let mut items = Vec::from_iter(objects.iter().map(|it| item(resource, "a", it)));
+        let siblings = Siblings::of(&kind(resource));
+        for item in &items {
+            compression.now(item, &siblings);
+        }
+        compression.spill_together(items.iter().map(|item| &**item), &siblings);
+        assert!(
+            blocks.contains(&(spill.bytes() / 4096)),
+            "{resource}: {}",
+            spill.bytes()
+        );
+        for (item, object) in items.iter().zip(&objects) {
+            assert_eq!(item.value(), *object);
+        }
+        items.truncate(1);
+        assert_eq!(spill.bytes(), 4096 * blocks.start.min(1), "{resource}");
+        assert_eq!(items[0].json(), objects[0].to_vec());
+    }
+}
+
+#[test]
 fn name_namespace_and_labels_are_those_of_the_object_whatever_its_key() {
     let labels = json!({"c": "3", "a": "", "b/\u{e9}": "2"});
     let pod = json!({"metadata": {"namespace": "n", "name": "a", "uid": "u", "labels": labels}});

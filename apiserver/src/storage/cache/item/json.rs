@@ -1,7 +1,10 @@
 //! The forms in which the watch cache holds an object's JSON. A new object is plain text. One that has rested for a few
-//! seconds is compressed against a sibling, and one that is still large after that moves to a file.
+//! seconds is compressed against a sibling. One that is still large after that moves to a file, and so do Events.
 //!
 //! Invariant: all forms give the same bytes back, so a reader never notices a change of form.
+
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
@@ -9,7 +12,7 @@ use corten_base::delta::{Base, Delta};
 use corten_json::{Document, Value};
 use parking_lot::RwLock;
 
-use crate::storage::cache::spill::{Extent, SpillFile};
+use crate::storage::cache::spill::{BLOCK_CAPACITY, Extent, SpillFile};
 
 /// The size in bytes from which a compressed object moves to the spill file. Each takes whole blocks of the disk there.
 const SPILLED_BYTES_MIN: usize = 8 << 10;
@@ -22,7 +25,12 @@ enum Form {
     Plain(Box<Plain>),
     /// The compressed image of the document.
     Compressed(Delta),
-    Spilled(Box<(Base, Extent)>),
+    /// A compressed image whose frame is at `range` of an extent, which other objects may share.
+    Spilled {
+        base: Base,
+        extent: Arc<Extent>,
+        range: Range<u32>,
+    },
 }
 
 #[derive(Debug)]
@@ -89,7 +97,14 @@ impl Json {
         match &*self.0.read() {
             Form::Plain(plain) => Read::Plain(part(plain)),
             Form::Compressed(delta) => Read::Image(delta.text()),
-            Form::Spilled(spilled) => Read::Image(spilled.0.expand(&spilled.1.read())),
+            Form::Spilled {
+                base,
+                extent,
+                range,
+            } => {
+                let bytes = extent.read();
+                Read::Image(base.expand(&bytes[range.start as usize..range.end as usize]))
+            }
         }
     }
 
@@ -105,12 +120,54 @@ impl Json {
             _ => return,
         };
         let delta = compress(&document);
-        let spill = spill.filter(|_| delta.frame.len() >= SPILLED_BYTES_MIN);
-        let form = match spill.and_then(|spill| spill.write(&delta.frame)) {
-            Some(extent) => Form::Spilled(Box::new((delta.base, extent))),
-            None if delta.frame.len() < document.as_ref().len() / 8 * 7 => Form::Compressed(delta),
-            None => return,
-        };
-        *self.0.write() = form;
+        let bytes = delta.frame.len();
+        let alone = [(self, delta)];
+        let is_spilled =
+            bytes >= SPILLED_BYTES_MIN && spill.is_some_and(|spill| write_extent(&alone, spill));
+        if !is_spilled && bytes < document.as_ref().len() / 8 * 7 {
+            let [(_, delta)] = alone;
+            *self.0.write() = Form::Compressed(delta);
+        }
     }
+
+    /// Moves the compressed ones of `objects` to `spill`, as many in one block of the disk as fit. Those that do not fill
+    /// a block stay in memory. Must not run on an async worker.
+    pub(super) fn spill_together<'a>(objects: impl Iterator<Item = &'a Self>, spill: &SpillFile) {
+        let mut block = Vec::new();
+        let mut block_bytes = 0;
+        for json in objects {
+            let delta = match &*json.0.read() {
+                Form::Compressed(delta) => delta.clone(),
+                _ => continue,
+            };
+            if block_bytes + delta.frame.len() > BLOCK_CAPACITY && !block.is_empty() {
+                if !write_extent(&block, spill) {
+                    return;
+                }
+                block.clear();
+                block_bytes = 0;
+            }
+            block_bytes += delta.frame.len();
+            block.push((json, delta));
+        }
+    }
+}
+
+/// Moves the frames of `objects` to one extent of `spill`. Returns false, and changes nothing, if the disk takes no more.
+fn write_extent(objects: &[(&Json, Delta)], spill: &SpillFile) -> bool {
+    let frames = Vec::from_iter(objects.iter().map(|(_, delta)| &*delta.frame));
+    let Some(extent) = spill.write(&frames).map(Arc::new) else {
+        return false;
+    };
+    let mut start = 0;
+    for (json, delta) in objects {
+        let end = start + u32::try_from(delta.frame.len()).expect("a document is below 4 GiB");
+        *json.0.write() = Form::Spilled {
+            base: delta.base.clone(),
+            extent: Arc::clone(&extent),
+            range: start..end,
+        };
+        start = end;
+    }
+    true
 }
