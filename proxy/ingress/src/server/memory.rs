@@ -181,7 +181,7 @@ fn over_share<H, T>(
     surplus.collect()
 }
 
-/// The fewest of `things` whose sizes add up to `amount`.
+/// Picks the largest of `things`, each given with its size, until their sizes add up to `amount` or none is left.
 fn largest<T>(mut things: Vec<(u64, T)>, amount: u64) -> Vec<T> {
     things.sort_by_key(|(size, _)| Reverse(*size));
     let mut sum = 0;
