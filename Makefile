@@ -103,7 +103,7 @@ soak: root setup-build ## Two hours of load and random faults on six hosts; fail
 	  recorded "make soak $(MAKEOVERRIDES)" python3 -B e2e/soak/soak.py --corten "$$CARGO_TARGET_DIR/dist/corten" --image "$$CORTEN_CACHE/demo.tar" \
 	  --out "$$CARGO_TARGET_DIR/dist/soak" --minutes "$(or $(MINUTES),120)" --seed "$(or $(SEED),1)"
 
-judge-plan: root setup-build ## Make changes for real, and compare them with their plans: ON=lab, upstream, random, random-upstream, post-mortems or speed
+judge-plan: root setup-build ## Make changes for real, and compare them with their plans: ON=lab, upstream, random, random-upstream, revision, post-mortems or speed
 	@$(ENV); recorded "make judge-plan ON=$(or $(ON),lab)" e2e/plan/run.sh "$(or $(ON),lab)" $(ARGS)
 
 bench: root setup-test ## Measure Corten beside its peers: SUITE=machine, store, api, ...; ARGS=--help

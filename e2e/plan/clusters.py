@@ -1,9 +1,14 @@
 """The clusters on which changes are made for real: a lab, upstream's control plane, and a test cluster."""
 
+import base64
+import contextlib
 import ctypes
 import json
+import signal
 import socket
 import subprocess
+import time
+import urllib.request
 
 from api import Api, is_ready, until
 from kubelets import Kubelets
@@ -87,7 +92,7 @@ class Upstream(Cluster):
         (directory / "tokens").write_text("judge,judge,1,system:masters\nplanner,planner,2,system:masters\n")
         policy = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata", "users": ["planner"]}]}
         (directory / "policy").write_text(json.dumps(policy))
-        store = f"http://127.0.0.1:{client}"
+        store = self.store = f"http://127.0.0.1:{client}"
         self.start(programs / "etcd-3.6", f"--data-dir={directory}/etcd", f"--listen-client-urls={store}", "--unsafe-no-fsync",
                    f"--advertise-client-urls={store}", f"--listen-peer-urls=http://127.0.0.1:{peer}")
         self.start(programs / "kube-apiserver", f"--etcd-servers={store}", f"--cert-dir={directory}", f"--secure-port={port}",
@@ -126,6 +131,43 @@ class Upstream(Cluster):
 
     def revive(self, node):
         self.kubelets.silent.discard(node)
+
+    def call_etcd(self, method, **fields):
+        """Calls etcd's JSON gateway for all keys of Kubernetes. A watch wraps its fields in `create_request`."""
+        request = {"key": base64.b64encode(b"/").decode(), "range_end": base64.b64encode(b"0").decode(), **fields}
+        body = {"create_request": request} if method == "watch" else request
+        return urllib.request.urlopen(f"{self.store}/v3/{method}", json.dumps(body).encode(), timeout=60)
+
+    def revision(self):
+        with self.call_etcd("kv/range", count_only=True) as response:
+            return int(json.load(response)["header"]["revision"])
+
+    def keys_written_since(self, revision):
+        """The key of each put and each deletion in etcd after `revision`."""
+        keys = []
+        last = self.revision()
+        with self.call_etcd("watch", start_revision=revision + 1) as response:
+            while revision < last:
+                for event in json.loads(response.readline())["result"].get("events", []):
+                    keys.append(base64.b64decode(event["kv"]["key"]).decode())
+                    revision = int(event["kv"]["mod_revision"])
+        return keys
+
+    @contextlib.contextmanager
+    def paused(self):
+        """Stops the controllers, the scheduler and the nodes, so that only the API server still writes by itself."""
+        clients = self.processes[2:]
+        self.kubelets.silent.update(self.nodes)
+        for process in clients:
+            process.send_signal(signal.SIGSTOP)
+        # Requests that were in flight are still carried out.
+        time.sleep(1)
+        try:
+            yield
+        finally:
+            self.kubelets.silent.clear()
+            for process in clients:
+                process.send_signal(signal.SIGCONT)
 
     def audited(self):
         """The verb and the URI of each request that the plans have sent."""

@@ -22,6 +22,9 @@ from clusters import Lab, TestCluster, Upstream
 from judge import PROBLEMS, Run
 from random_cases import random_case
 
+# The prefixes of the keys in etcd that kube-apiserver renews every ten seconds.
+API_SERVER_LEASES = ("/registry/masterleases/", "/registry/leases/kube-system/apiserver-")
+
 
 def listed(facts):
     return ", ".join(f"{fact} {name}".strip() for fact, name in sorted(facts))
@@ -33,6 +36,11 @@ def announce(verdict):
     return verdict
 
 
+def chosen_cases(cluster, options, directory):
+    helms = [it for it in ["helm-3", "helm-4"] if shutil.which(it)]
+    return [it for it in all_cases(cluster, helms, webhook.serve(cluster.own_address, directory)) if re.search(options.only, it.name)]
+
+
 def judge_chosen(cluster, options, directory):
     def judge(case):
         run = Run(cluster, options.client, case, directory)
@@ -41,8 +49,7 @@ def judge_chosen(cluster, options, directory):
         finally:
             run.tear_down()
 
-    helms = [it for it in ["helm-3", "helm-4"] if shutil.which(it)]
-    cases = [it for it in all_cases(cluster, helms, webhook.serve(cluster.own_address, directory)) if re.search(options.only, it.name)]
+    cases = chosen_cases(cluster, options, directory)
     with concurrent.futures.ThreadPoolExecutor(options.at_once) as pool:
         verdicts = list(pool.map(judge, [it for it in cases if not it.is_exclusive]))
     return verdicts + [judge(it) for it in cases if it.is_exclusive]
@@ -89,6 +96,26 @@ def judge_random_on_upstream(options, directory, scratch):
         return [verdict for verdicts in pool.map(work, range(options.at_once)) for verdict in verdicts]
 
 
+def print_revisions(cluster, options, directory):
+    """Plans each chosen case while no other client writes. Returns whether etcd has stored anything for a plan."""
+    cases = chosen_cases(cluster, options, directory)
+    written = []
+    for case in cases:
+        run = Run(cluster, options.client, case, directory)
+        run.set_up()
+        with cluster.paused():
+            revision = cluster.revision()
+            run.run_plan("json")
+            written += [(case.name, key) for key in cluster.keys_written_since(revision)]
+        run.tear_down()
+    others = [(name, key) for name, key in written if not key.startswith(API_SERVER_LEASES)]
+    renewals = len(written) - len(others)
+    print(f"During {len(cases)} plans on {cluster.version}, etcd stored {renewals} renewals of the API server's leases and {len(others)} other writes.")
+    for name, key in others:
+        print(f"- `{name}`: {key}")
+    return bool(others)
+
+
 def print_post_mortems(cluster, options, directory):
     for case in post_mortems.all_cases(cluster, "helm-4"):
         run = Run(cluster, options.client, case, directory)
@@ -117,7 +144,7 @@ def print_summary(verdicts):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("on", choices=["lab", "upstream", "random", "random-upstream", "post-mortems", "speed"], help="what is judged")
+    parser.add_argument("on", choices=["lab", "upstream", "random", "random-upstream", "revision", "post-mortems", "speed"], help="what is judged")
     parser.add_argument("--client", required=True, help="the program that makes the plans")
     parser.add_argument("--corten", help="the program that runs the lab")
     parser.add_argument("--image", help="the archive of the demo image")
@@ -143,6 +170,8 @@ def main():
         try:
             if options.on == "post-mortems":
                 return print_post_mortems(cluster, options, directory)
+            if options.on == "revision":
+                return print_revisions(cluster, options, directory)
             verdicts = judge_chosen(cluster, options, directory)
             requests = cluster.audited() if options.on == "upstream" else []
         finally:

@@ -72,18 +72,22 @@ impl<'a> Rights<'a> {
     /// the object's API group lets them update it.
     pub(crate) fn controllers_of(&self, object: &ObjectRef) -> BTreeSet<&'a ObjectRef> {
         let plural = self.state.plural_of(object).unwrap_or_default();
-        let has = |list: &[String], wanted: &[&str]| {
-            list.iter()
-                .any(|it| it == "*" || wanted.contains(&it.as_str()))
-        };
-        let updates = |rule: &Rule| {
-            rule.api_groups.contains(&object.group)
-                && has(&rule.resources, &[plural])
-                && has(&rule.verbs, &["update", "patch"])
+        let update = [Rule {
+            verbs: vec!["update".to_owned(), "patch".to_owned()],
+            api_groups: vec![object.group.clone()],
+            resources: vec![plural.to_owned()],
+            resource_names: vec![object.name.clone()],
+            ..Rule::default()
+        }];
+        let is_controller = |pod: &Object| {
+            let mut held = self.of_pod(pod, &object.namespace);
+            held.retain(|rule| rule.api_groups.contains(&object.group));
+            // Either of the two verbs is enough.
+            lacking(&update, &held).count() < update[0].verbs.len()
         };
         let running = self.state.running_pods().into_iter();
         running
-            .filter(|(_, pod)| self.of_pod(pod, &object.namespace).iter().any(updates))
+            .filter(|(_, pod)| is_controller(pod))
             .map(|(workload, _)| workload)
             .collect()
     }

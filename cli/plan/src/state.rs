@@ -10,13 +10,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use corten_api::codec::Decode;
 use corten_api::json::{Get, Value};
+use corten_api::rules::selector::selects_map;
 use corten_api::rules::{MetaExt, pod};
 use corten_api::{kinds, meta};
 use corten_why::ObjectRef;
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController, Service};
 
 /// What the copy appends to the API group of an owner that it lacks. No such kind is served, so the garbage collector
 /// takes the owner for present.
@@ -110,6 +111,13 @@ impl Object {
 
     pub(crate) fn pod(&self) -> Arc<Pod> {
         self.typed()
+    }
+
+    /// Whether this Service has a selector that matches the labels of `pod`.
+    pub(crate) fn selects(&self, pod: &Pod) -> bool {
+        let service = self.typed::<Service>();
+        let selector = service.spec.as_ref().and_then(|it| it.selector.as_ref());
+        selector.is_some_and(|it| selects_map(it, pod.metadata.labels.as_ref()))
     }
 
     /// The template of the pods of a workload or a CronJob. Null for other kinds.

@@ -9,7 +9,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use corten_api::json::Get;
-use corten_api::rules::selector::selects_map;
 use corten_proxy_core::dns;
 use corten_proxy_core::policy::{Connection, Direction, Party, PodInfo, Verdict, evaluate, rule};
 use corten_why::{ObjectRef, count, list};
@@ -185,22 +184,9 @@ fn ports<'a>(state: &'a State, server: &End<'_>) -> BTreeMap<Port, Vec<&'a Objec
                 .map(|it| (it, Vec::new())),
         );
     }
-    for service in state
-        .within::<Service>(pod.namespace())
-        .filter(|_| server.object.is_some())
-    {
-        let typed = service.typed::<Service>();
-        let selector = typed
-            .spec
-            .as_ref()
-            .and_then(|it| it.selector.as_ref())
-            .filter(|it| !it.is_empty());
-        let selects = selector.is_some_and(|it| selects_map(it, pod.metadata.labels.as_ref()));
-        for port in service.value()["spec"]
-            .list("ports")
-            .iter()
-            .filter(|_| selects)
-        {
+    let services = state.within::<Service>(pod.namespace());
+    for service in services.filter(|it| server.object.is_some_and(|pod| it.selects(&pod.pod()))) {
+        for port in service.value()["spec"].list("ports") {
             let protocol = rule::protocol(port.opt_text("protocol")).unwrap_or("tcp");
             let number = match port.opt_text("targetPort") {
                 Some(name) => pod.port(name, protocol),

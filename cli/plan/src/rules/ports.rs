@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use corten_api::json::{Get, Value};
 use corten_api::rules::ingress;
-use corten_api::rules::selector::selects_map;
 use corten_why::{ObjectRef, list};
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -92,11 +91,8 @@ fn wrong_target(outcome: &Outcome<'_>, service: &Object) -> Option<Finding> {
 
 /// The target ports of `service` that none of its pods declares. Empty if the pods declare no port at all.
 fn undeclared_targets(state: &State, service: &Object) -> BTreeSet<i64> {
-    let typed = service.typed::<Service>();
-    let selector = typed.spec.as_ref().and_then(|it| it.selector.as_ref());
-    let pods = state.within::<Pod>(&service.id.namespace).filter(|pod| {
-        selector.is_some_and(|it| selects_map(it, pod.pod().metadata.labels.as_ref()))
-    });
+    let pods = state.within::<Pod>(&service.id.namespace);
+    let pods = pods.filter(|it| service.selects(&it.pod()));
     let declared = BTreeSet::from_iter(pods.flat_map(|it| declared_ports(it)));
     if declared.is_empty() {
         return declared;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use corten_api::json::Get;
 use corten_api::rules::pod;
-use corten_api::rules::selector::selects_map;
 use corten_remote::history::Release;
 use corten_why::{ObjectRef, list};
 use k8s_openapi::api::batch::v1::Job;
@@ -32,17 +31,10 @@ pub(super) fn findings(outcome: &Outcome<'_>, fates: &Fates<'_>) -> Vec<Finding>
     found
 }
 
-fn selects(service: &Object, pod: &Object) -> bool {
-    let typed = service.typed::<Service>();
-    let selector = typed.spec.as_ref().and_then(|it| it.selector.as_ref());
-    let selector = selector.filter(|it| !it.is_empty());
-    selector.is_some_and(|it| selects_map(it, pod.pod().metadata.labels.as_ref()))
-}
-
 /// The finding for a new Service that selects both pods that declare its target port and pods that do not.
 fn mixed_pods(outcome: &Outcome<'_>, service: &Object) -> Option<Finding> {
     let all = outcome.after.within::<Pod>(&service.id.namespace);
-    let selected = Vec::from_iter(all.filter(|it| !it.is_deleting && selects(service, it)));
+    let selected = Vec::from_iter(all.filter(|it| !it.is_deleting && service.selects(&it.pod())));
     numbers(service, "targetPort").into_iter().find_map(|port| {
         let declares = |pod: &Object| declared_ports(pod).contains(&port);
         selected.iter().find(|it| declares(it))?;
@@ -105,12 +97,12 @@ fn stray_pods(
     let mut joining = Vec::from_iter(created);
     if old.json != service.json {
         let all = outcome.after.within::<Pod>(namespace);
-        joining.extend(all.filter(|it| !selects(old, it)));
+        joining.extend(all.filter(|it| !old.selects(&it.pod())));
     }
-    joining.retain(|it| selects(service, it));
+    joining.retain(|it| service.selects(&it.pod()));
     joining.first()?;
     let earlier = outcome.before.within::<Pod>(namespace);
-    let earlier = Vec::from_iter(earlier.filter(|it| selects(old, it)));
+    let earlier = Vec::from_iter(earlier.filter(|it| old.selects(&it.pod())));
     let is_of_job = |pod: &Object| outcome.known.workload_of(pod).is::<Job>();
     if earlier.is_empty() || earlier.iter().any(|it| is_of_job(it)) {
         return None;
@@ -164,7 +156,11 @@ fn stranded_in<'a>(state: &'a State, service: &Object) -> BTreeSet<&'a ObjectRef
     }
     let is_ready = |it: &&Arc<Object>| !it.is_deleting && pod::is_ready(&it.pod());
     let servers = state.within::<Pod>(&service.id.namespace).filter(is_ready);
-    let nodes = BTreeSet::from_iter(servers.filter(|it| selects(service, it)).map(|it| &it.node));
+    let nodes = BTreeSet::from_iter(
+        servers
+            .filter(|it| service.selects(&it.pod()))
+            .map(|it| &it.node),
+    );
     // The rules for endpoints report a Service that has none at all.
     if nodes.is_empty() {
         return BTreeSet::new();

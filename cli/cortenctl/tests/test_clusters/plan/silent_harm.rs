@@ -179,6 +179,62 @@ fn a_service_with_ready_endpoints_can_send_requests_astray() {
 }
 
 #[test]
+fn a_new_service_may_select_pods_that_lack_its_port() {
+    let cluster = Cluster::start(&["--with", "nodes=1"]);
+    let server = container_with(json!({"ports": [{"containerPort": 443}]}));
+    serve(&cluster, "db", 1, server);
+    serve(&cluster, "web", 1, json!({}));
+    let expose = |pods: &str| {
+        let script = format!(
+            "kubectl label pods -l '{pods}' tier=all && \
+             kubectl expose deployment db --name=all --selector=tier=all --port=443"
+        );
+        problems_of(&cluster, &script)
+    };
+
+    assert_eq!(expose("app"), ["ConnectionRefused all?"]);
+    assert!(expose("app=db").is_empty());
+}
+
+#[test]
+fn a_service_may_select_the_pods_of_another_helm_release() {
+    let cluster = Cluster::start(&["--with", "nodes=1"]);
+    serve(&cluster, "blue", 1, json!({}));
+    serve(&cluster, "green", 1, json!({}));
+    let switch_to_release = |release: &str| {
+        let own = "--overwrite meta.helm.sh/release-namespace=default meta.helm.sh/release-name";
+        let script = format!(
+            "kubectl annotate service/blue {own}=blue && \
+             kubectl annotate deployment/green {own}={release} && \
+             kubectl set selector service/blue app=green"
+        );
+        problems_of(&cluster, &script)
+    };
+
+    assert_eq!(switch_to_release("green"), ["ConnectionRefused blue?"]);
+    assert!(switch_to_release("blue").is_empty());
+}
+
+#[test]
+fn a_policy_that_denies_egress_cuts_an_operator_off_from_the_api() {
+    let cluster = Cluster::start(&["--with", "nodes=1"]);
+    run_operator(&cluster);
+    serve(&cluster, "web", 1, json!({}));
+    let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+    until("the API server has published its address", || {
+        cluster.find(&format!("{slices}/kubernetes"))
+    });
+    let deny_egress = |app: &str| {
+        let spec = json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Egress"]});
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": spec});
+        problems_of(&cluster, &format!("echo '{policy}' | kubectl create -f -"))
+    };
+
+    assert_eq!(deny_egress("operator"), ["ConnectionRefused operator?"]);
+    assert!(deny_egress("web").is_empty());
+}
+
+#[test]
 fn an_ingress_that_loses_its_class_and_an_api_service_that_loses_its_service_are_told() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     serve(&cluster, "web", 1, json!({}));
