@@ -15,13 +15,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::observation::{self, Claim, Dropped, Observations, OfProxy, Unobserved};
-use corten_api::rules::pod::condition;
+use corten_api::observation::{
+    self, Claim, Dropped, FailedLookup, Observations, OfProxy, Unobserved,
+};
+use corten_api::rules::conditions::find_true;
 use corten_base::tasks::blocking;
+use corten_base::tenants::{FairSemaphore, Tenant};
 use jiff::Timestamp;
 use tokio::io::AsyncReadExt;
-use tokio::sync::Semaphore;
 
+use self::files::Search;
 use self::limits::Samples;
 use crate::container::runtime::container_of;
 use crate::container::sandbox::files::hosts;
@@ -36,28 +39,25 @@ const PROXY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The size limit of the proxy's observations, which is above what its tables can hold.
 const PROXY_BYTES_MAX: u64 = 32 << 20;
 /// The number of requests for observations that are worked on at a time.
-const READERS_MAX: usize = 4;
+const READERS_MAX: u32 = 4;
+/// The number of requests for one namespace's observations that are worked on at a time.
+const READERS_PER_NAMESPACE: u32 = 2;
 
 /// Reads observations on demand.
 pub struct Observer {
     context: Arc<NodeContext>,
     proxy_socket: Option<PathBuf>,
     samples: Samples,
-    /// The threads hold these permits themselves, because they outlive a cancelled request.
-    readers: Arc<Semaphore>,
+    readers: FairSemaphore,
 }
 
 impl Observer {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a permit is held for one short reading of the kernel's files"
-    )]
     pub fn new(context: Arc<NodeContext>, proxy_socket: Option<PathBuf>) -> Arc<Self> {
         Arc::new(Self {
             context,
             proxy_socket,
             samples: Samples::default(),
-            readers: Arc::new(Semaphore::new(READERS_MAX)),
+            readers: FairSemaphore::new(READERS_MAX, READERS_PER_NAMESPACE),
         })
     }
 
@@ -66,9 +66,14 @@ impl Observer {
         self.samples.record(&self.context, pods);
     }
 
-    /// The observations of all `pods`, and those of the node's ingress.
-    pub async fn of_node(self: &Arc<Self>, pods: Vec<PodView>) -> io::Result<Observations> {
-        self.with_proxy(move |observer, proxy| {
+    /// The observations of all `pods`, and those of the node's ingress. `namespace` is that of the request, or empty.
+    pub async fn of_node(
+        self: &Arc<Self>,
+        namespace: &str,
+        pods: Vec<PodView>,
+    ) -> io::Result<Observations> {
+        let search = self.take_turn(namespace).await;
+        self.with_proxy(search, move |observer, proxy| {
             let of_pod = |view| {
                 let mut pod = observer.read(view, proxy);
                 pod.containers
@@ -86,9 +91,10 @@ impl Observer {
 
     /// The observations of one pod, with those that cost too much for all pods.
     pub async fn of_pod(self: &Arc<Self>, view: PodView) -> io::Result<Observations> {
-        let mounts = mounts::read(&self.context, &view).await;
-        let written = mounts::written(&self.context, &view).await;
-        self.with_proxy(move |observer, proxy| {
+        let search = self.take_turn(&view.pod_ref.namespace).await;
+        let mounts = mounts::read(&self.context, &view, &search).await;
+        let written = mounts::written(&self.context, &view, &search).await;
+        self.with_proxy(search, move |observer, proxy| {
             let mut pod = observer.read(&view, proxy);
             pod.mounts = mounts;
             pod.written = written;
@@ -111,12 +117,19 @@ impl Observer {
         self.context.dns.of_pod(&view.pod)
     }
 
+    /// Waits until a request about `namespace` may be worked on. The turn ends with the last clone of the result, so a
+    /// thread that outlives a cancelled request keeps it.
+    async fn take_turn(&self, namespace: &str) -> Arc<Search> {
+        let turn = self.readers.acquire(&Tenant::of(namespace), 1).await;
+        Arc::new(Search::new(turn))
+    }
+
     /// Asks the proxy, and then runs `read` on a blocking thread.
     async fn with_proxy(
         self: &Arc<Self>,
+        turn: Arc<Search>,
         read: impl FnOnce(&Self, &OfProxy) -> Observations + Send + 'static,
     ) -> io::Result<Observations> {
-        let turn = Arc::clone(&self.readers).acquire_owned().await;
         let asked = match &self.proxy_socket {
             Some(socket) => ask_proxy(socket).await,
             None => Err(io::Error::other("its socket is not configured")),
@@ -155,29 +168,43 @@ impl Observer {
         if view.gvisor.is_none() && view.containers.iter().any(|it| it.running) {
             pod.listeners = view.netns.as_deref().and_then(listeners::read);
         }
-        let address_age = address_age(view);
-        pod.lookups = proxy.queries.as_ref().map(|queries| {
-            let own = queries.iter().filter(|(client, query)| {
-                view.pod_ips.contains(client) && query.repeats.seconds_since_last < address_age
-            });
-            let own = Vec::from_iter(own.map(|(_, query)| query));
-            if own.is_empty() {
-                return Vec::new();
-            }
-            lookups::of_queries(&own, &self.resolver(view).searches)
-        });
-        let is_own = |drop: &&Dropped| {
-            let address = if drop.is_egress {
-                drop.client
-            } else {
-                drop.server.ip()
-            };
-            view.pod_ips.contains(&address) && drop.seconds_since_last < address_age
-        };
-        let drops = proxy.drops.as_ref();
-        pod.drops = drops.map(|all| all.iter().filter(is_own).cloned().collect());
+        if let Some(age) = address_age(view) {
+            let searches = || self.resolver(view).searches;
+            pod.lookups = lookups_of(view, age, proxy, searches);
+            pod.drops = drops_of(view, age, proxy);
+        }
         pod
     }
+}
+
+/// The failed lookups from the pod's addresses within the last `age` seconds. `searches` gives its search suffixes.
+fn lookups_of(
+    view: &PodView,
+    age: u64,
+    proxy: &OfProxy,
+    searches: impl FnOnce() -> Vec<String>,
+) -> Option<Vec<FailedLookup>> {
+    let own = proxy.queries.as_ref()?.iter().filter(|(client, query)| {
+        view.pod_ips.contains(client) && query.repeats.seconds_since_last < age
+    });
+    let own = Vec::from_iter(own.map(|(_, query)| query));
+    if own.is_empty() {
+        return Some(Vec::new());
+    }
+    Some(lookups::of_queries(&own, &searches()))
+}
+
+/// The packets that policies have dropped at the pod's addresses within the last `age` seconds.
+fn drops_of(view: &PodView, age: u64, proxy: &OfProxy) -> Option<Vec<Dropped>> {
+    let own = proxy.drops.as_ref()?.iter().filter(|drop| {
+        let address = if drop.is_egress {
+            drop.client
+        } else {
+            drop.server.ip()
+        };
+        view.pod_ips.contains(&address) && drop.seconds_since_last < age
+    });
+    Some(own.cloned().collect())
 }
 
 /// The directory of the latest run of a container.
@@ -187,12 +214,20 @@ fn run_dir(context: &NodeContext, view: &PodView, container: &ContainerView) -> 
     container_of(&context.paths.pod_dir(uid), uid, &container.name, attempt).dir
 }
 
-/// For how many whole seconds the pod has had its addresses, at least.
-fn address_age(view: &PodView) -> u64 {
-    let ready = condition(&view.pod, "PodReadyToStartContainers");
+/// For how many whole seconds the pod has had its addresses, at least. `None` if they are not its own now.
+fn address_age(view: &PodView) -> Option<u64> {
+    if !view.has_network() {
+        return None;
+    }
+    let conditions = view
+        .pod
+        .status
+        .iter()
+        .flat_map(|it| it.conditions.iter().flatten());
+    let ready = find_true(conditions, "PodReadyToStartContainers");
     let since = ready.and_then(|it| it.last_transition_time.as_ref());
     let seconds = since.map_or(0, |time| Timestamp::now().as_second() - time.0.as_second());
-    u64::try_from(seconds).unwrap_or(0)
+    Some(u64::try_from(seconds).unwrap_or(0))
 }
 
 fn claim(usage: &ClaimUsage) -> Option<Claim> {
@@ -215,4 +250,38 @@ async fn ask_proxy(socket: &Path) -> io::Result<Vec<u8>> {
         Ok(json)
     };
     tokio::time::timeout(PROXY_TIMEOUT, read).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::traits::PodRef;
+
+    /// A pod whose sandbox got ready, or was removed, five minutes ago.
+    fn pod(has_sandbox: bool) -> PodView {
+        let condition = json!({
+            "type": "PodReadyToStartContainers",
+            "status": if has_sandbox { "True" } else { "False" },
+            "lastTransitionTime": Timestamp::now() - Duration::from_secs(300),
+        });
+        let pod = json!({"metadata": {}, "status": {"conditions": [condition]}});
+        let pod = serde_json::from_value(pod).unwrap();
+        PodView {
+            pod_ref: PodRef::of(&pod),
+            pod: Arc::new(pod),
+            host_network: false,
+            netns: has_sandbox.then(|| "/run/netns/p".into()),
+            gvisor: None,
+            pod_ips: vec!["10.0.0.5".parse().unwrap()],
+            containers: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn what_happens_at_the_address_of_an_ended_pod_is_not_its_own() {
+        assert!(address_age(&pod(true)).is_some_and(|seconds| seconds >= 300));
+        assert_eq!(address_age(&pod(false)), None);
+    }
 }

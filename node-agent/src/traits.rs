@@ -349,6 +349,15 @@ pub struct PodView {
     pub containers: Vec<ContainerView>,
 }
 
+impl PodView {
+    /// Whether the pod's network and addresses are its own at this moment. A pod that has ended keeps its addresses in
+    /// its status, although another pod may have got them since.
+    pub(crate) fn has_network(&self) -> bool {
+        let has_container = self.containers.iter().any(|container| container.running);
+        self.netns.is_some() || (self.host_network && has_container)
+    }
+}
+
 /// Why a write to the API did not happen.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ApiFailure {

@@ -26,7 +26,7 @@ use corten_json::Value;
 use http::{Request, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::scrape::{BODY_BYTES_MAX, Scraper};
+use super::scrape::{self, BODY_BYTES_MAX, Scraper};
 use super::streaming::{self, Agents};
 use super::tenants;
 use crate::access::authz::Attributes;
@@ -190,6 +190,11 @@ impl Observer {
         };
         seen.pods.retain(|it| is_about(it, &pod, node.name()));
         seen.routes.clear();
+        seen.unobserved = Vec::from_iter(
+            seen.unobserved
+                .first()
+                .map(|it| unobserved(node.name(), &it.why)),
+        );
         Ok(seen)
     }
 
@@ -262,7 +267,7 @@ impl Observer {
         let get = Box::pin(agents.get(node.name(), &object, &path, BODY_BYTES_MAX));
         let body = tokio::time::timeout(TIMEOUT, get).await;
         let body = body.map_err(|_| Status::timeout("the node agent has not answered", 0))??;
-        serde_json::from_slice(&body).map_err(Status::internal)
+        scrape::parse(&body).map_err(Status::internal)
     }
 
     fn agents(&self) -> Result<&(Agents, Arc<Scraper<Observations>>), Status> {

@@ -24,6 +24,9 @@ const CONCURRENCY: usize = 64;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a node's document in bytes. It is enough for the usage of 5,000 containers on a node.
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of JSON objects in a node's document. An empty object has two bytes, but can fill a large struct
+/// with defaults, so the size in bytes alone does not bound the memory.
+const OBJECTS_MAX: usize = 100_000;
 
 /// A shared future for one node's document, or for the reason why the node gave none.
 pub(super) type Pending<T> = Shared<BoxFuture<'static, Result<Arc<T>, String>>>;
@@ -95,6 +98,45 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Scraper<T> {
         let get = self.agents.get(node.name(), &object, path, BODY_BYTES_MAX);
         let body = timeout(self.timeout, get).await.map_err(|_| "timed out")?;
         let body = body.map_err(|status| status.message)?;
-        serde_json::from_slice(&body).map_err(|error| error.to_string())
+        parse(&body)
+    }
+}
+
+/// Parses a document that a node has sent. The error says what is wrong with it.
+pub(super) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+    if count_objects(json) > OBJECTS_MAX {
+        return Err(format!("its answer has more than {OBJECTS_MAX} objects"));
+    }
+    serde_json::from_slice(json).map_err(|error| error.to_string())
+}
+
+/// Counts the opening braces outside strings. Those in strings must not count, because tenants choose some strings.
+fn count_objects(json: &[u8]) -> usize {
+    let mut objects = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => drop(bytes.next()),
+            b'"' => is_in_string = !is_in_string,
+            b'{' if !is_in_string => objects += 1,
+            _ => {}
+        }
+    }
+    objects
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_node_may_send_a_bounded_number_of_objects() {
+        let parse_list =
+            |item: Value, count| parse::<Value>(&serde_json::to_vec(&vec![item; count]).unwrap());
+        assert!(parse_list(json!({"text": "{\"{"}), OBJECTS_MAX).is_ok());
+        assert!(parse_list(json!({}), OBJECTS_MAX + 1).is_err());
     }
 }

@@ -111,11 +111,14 @@ pub(crate) fn text(snapshot: &Snapshot, pod: &ObjectRef, spec: &PodSpec, text: &
 }
 
 /// Replaces each occurrence of `values` in `line` with the marker `[secret]`. Only the original line is searched,
-/// because a value may also occur in the marker.
+/// because a value may also occur in the marker. Case is ignored, because DNS and many programs change it.
 fn hide(line: &str, values: &[String]) -> String {
     let mut is_secret = vec![false; line.len()];
-    for (at, found) in values.iter().flat_map(|it| line.match_indices(it.as_str())) {
-        is_secret[at..at + found.len()].fill(true);
+    let lowered = line.to_ascii_lowercase();
+    for value in values {
+        for (at, found) in lowered.match_indices(&value.to_ascii_lowercase()) {
+            is_secret[at..at + found.len()].fill(true);
+        }
     }
     let mut shown = String::new();
     for (at, character) in line.char_indices() {
@@ -130,6 +133,15 @@ fn hide(line: &str, values: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_secret_is_hidden_in_any_case() {
+        let values = ["Hidden-Peer".to_owned()];
+        assert_eq!(
+            super::hide("no hidden-peer.shop", &values),
+            "no [secret].shop"
+        );
+    }
+
     #[test]
     fn a_marker_is_not_searched_for_secrets() {
         let values = ["hunter2", "secret", "ter22"].map(str::to_owned);

@@ -11,6 +11,8 @@ use corten_net::{listener, namespace};
 ///
 /// Beyond this limit, `corten why` treats the pod's sockets as unknown.
 const LISTENERS_MAX: usize = 256;
+/// The number of a pod's sockets after which the listing ends, and the pod's sockets count as unknown.
+const SOCKETS_MAX: usize = 16 * LISTENERS_MAX;
 
 /// The listeners in the network namespace at `netns`, sorted. `None` if they cannot be read, or are too many. Blocks.
 pub(super) fn read(netns: &Path) -> Option<Vec<Listener>> {
@@ -20,11 +22,12 @@ pub(super) fn read(netns: &Path) -> Option<Vec<Listener>> {
 fn of_this_namespace() -> Option<Vec<Listener>> {
     // With `SO_REUSEPORT`, several sockets have the same address.
     let mut queues = BTreeMap::<(Protocol, SocketAddr), u32>::new();
+    let mut sockets = 0;
     let mut add = |protocol, address, waiting: u32| {
-        if queues.len() <= LISTENERS_MAX {
-            let sum = queues.entry((protocol, address)).or_default();
-            *sum = sum.saturating_add(waiting);
-        }
+        let sum = queues.entry((protocol, address)).or_default();
+        *sum = sum.saturating_add(waiting);
+        sockets += 1;
+        sockets <= SOCKETS_MAX
     };
     listener::tcp(&mut |address, waiting| add(Protocol::Tcp, address, waiting)).ok()?;
     listener::udp(&mut |address| add(Protocol::Udp, address, 0)).ok()?;
@@ -35,7 +38,7 @@ fn of_this_namespace() -> Option<Vec<Listener>> {
             address,
             waiting,
         });
-    (queues.len() <= LISTENERS_MAX).then(|| listeners.collect())
+    (queues.len() <= LISTENERS_MAX && sockets <= SOCKETS_MAX).then(|| listeners.collect())
 }
 
 #[cfg(test)]
@@ -50,11 +53,31 @@ mod tests {
         let udp = UdpSocket::bind("127.0.0.2:0").unwrap();
         let client = TcpStream::connect(tcp.local_addr().unwrap()).unwrap();
         let mut of_tcp = BTreeMap::new();
-        listener::tcp(&mut |address, waiting| of_tcp.extend([(address, waiting)])).unwrap();
+        let mut note = |address, waiting| {
+            of_tcp.insert(address, waiting);
+            true
+        };
+        listener::tcp(&mut note).unwrap();
         assert_eq!(of_tcp.get(&tcp.local_addr().unwrap()), Some(&1));
         assert_eq!(of_tcp.get(&client.local_addr().unwrap()), None);
         let mut of_udp = Vec::new();
-        listener::udp(&mut |address| of_udp.push(address)).unwrap();
+        let mut note = |address| {
+            of_udp.push(address);
+            true
+        };
+        listener::udp(&mut note).unwrap();
         assert!(of_udp.contains(&udp.local_addr().unwrap()));
+    }
+
+    #[test]
+    fn a_listing_ends_when_its_reader_has_enough() {
+        let _listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let mut seen = 0;
+        let mut count_to_two = |_, _| {
+            seen += 1;
+            seen < 2
+        };
+        listener::tcp(&mut count_to_two).unwrap();
+        assert_eq!(seen, 2);
     }
 }

@@ -26,8 +26,8 @@ pub(super) async fn connect(
         return Err(refuse("the pod's network stack is gVisor's"));
     }
     // A pod without a sandbox has no namespace either, and must not get the host's.
-    if view.netns.is_none() && !view.host_network {
-        return Err(refuse("the pod has no network yet"));
+    if !view.has_network() {
+        return Err(refuse("the pod has no network, because it does not run"));
     }
     let host = query.get("host").ok_or_else(|| refuse("host is missing"))?;
     let port = query.number("port")?.map(u16::try_from).transpose();

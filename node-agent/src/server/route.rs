@@ -201,7 +201,8 @@ impl Router {
             [] | [_] => {
                 let mut pods = self.access.pods();
                 pods.retain(|pod| rest.iter().all(|it| *it == pod.pod_ref.namespace));
-                observations::json(observer.of_node(pods).await)
+                let namespace = rest.first().copied().unwrap_or_default();
+                observations::json(observer.of_node(namespace, pods).await)
             }
             [namespace, pod] => {
                 observations::json(observer.of_pod(self.pod(namespace, pod)?).await)

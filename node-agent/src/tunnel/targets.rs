@@ -30,7 +30,7 @@ pub(super) fn resolve(target: &Target, pods: &dyn PodAccess) -> Result<SocketAdd
 /// the host if the pod is in the host's network, because such a pod need not declare the ports that it listens on.
 fn of_pod(pod: Option<&PodView>, address: SocketAddr) -> Result<SocketAddr, &'static str> {
     let pod = pod.ok_or("is not on this node")?;
-    if !is_running(pod) {
+    if !pod.has_network() {
         return Err("does not run");
     }
     if !pod.pod_ips.contains(&address.ip()) {
@@ -42,7 +42,7 @@ fn of_pod(pod: Option<&PodView>, address: SocketAddr) -> Result<SocketAddr, &'st
 /// The pod's own address for the node's TCP port `port`, if the pod declares that port as a `hostPort`. The API server
 /// sets that field for all declared ports of a pod in the host's network.
 fn of_host_port(pod: &PodView, port: u16) -> Option<SocketAddr> {
-    let spec = pod.pod.spec.as_ref().filter(|_| is_running(pod))?;
+    let spec = pod.pod.spec.as_ref().filter(|_| pod.has_network())?;
     let containers = spec.containers.iter();
     let containers = containers.chain(spec.init_containers.iter().flatten());
     let mut ports = containers.flat_map(|container| container.ports.iter().flatten());
@@ -52,13 +52,6 @@ fn of_host_port(pod: &PodView, port: u16) -> Option<SocketAddr> {
     })?;
     let container_port = u16::try_from(declared.container_port).ok()?;
     Some(SocketAddr::new(*pod.pod_ips.first()?, container_port))
-}
-
-/// Whether the pod's addresses are its own at this moment. A pod that has ended keeps them in its status, although
-/// another pod may have got them since.
-fn is_running(pod: &PodView) -> bool {
-    let has_container = pod.containers.iter().any(|container| container.running);
-    pod.netns.is_some() || (pod.host_network && has_container)
 }
 
 #[cfg(test)]

@@ -234,16 +234,12 @@ impl Failure<'_> {
             "The pods get the whole path, with {path} at its start."
         ));
         let advice = "If the program serves /, remove the prefix before the request reaches it.";
-        let rules = ingress
-            .iter()
-            .flat_map(|it| &it.spec)
-            .flat_map(|it| it.rules.iter().flatten());
-        let counts =
-            Vec::from_iter(rules.map(|it| it.http.as_ref().map_or(0, |it| it.paths.len())));
+        // A node has reported `path`, so it goes into a patch only if the Ingress has it.
+        let is_only_path = ingress.as_ref().is_some_and(|it| has_only_path(it, path));
         let is_plain = path
             .chars()
             .all(|it| it.is_ascii_alphanumeric() || "/-_".contains(it));
-        if counts != [1] || !is_plain {
+        if !is_only_path || !is_plain {
             let how = if ingress.is_some() {
                 "rewrite-target applies to all paths of an Ingress, so give this path its own."
             } else {
@@ -316,4 +312,19 @@ impl Failure<'_> {
             _ => return None,
         })
     }
+}
+
+/// Whether `ingress` has one rule, and `path` is that rule's only path, apart from a trailing slash.
+fn has_only_path(ingress: &Ingress, path: &str) -> bool {
+    let Some([rule]) = ingress.spec.as_ref().and_then(|it| it.rules.as_deref()) else {
+        return false;
+    };
+    let Some([only]) = rule.http.as_ref().map(|it| &it.paths[..]) else {
+        return false;
+    };
+    only.path
+        .as_deref()
+        .unwrap_or_default()
+        .trim_end_matches('/')
+        == path
 }
