@@ -14,6 +14,7 @@ use corten_console::{Forecast, Forecasted};
 use corten_plan::{Change, Command, Planner, Report, Scope};
 use corten_remote::{Operation, Remote};
 use corten_why::{program, quote};
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::change::{Short, Wanted};
 use crate::remote::{self, Cluster, ExitCodes};
@@ -97,10 +98,14 @@ impl Plan {
             // A signal drops the plan, which kills the command and removes the copy's files.
             let interrupted = Shutdown::new();
             interrupted.on_signals().context("cannot handle signals")?;
+            let mut hangups = signal(SignalKind::hangup())?;
+            let mut quits = signal(SignalKind::quit())?;
             let mut is_good = None;
             tokio::select! {
                 biased;
                 () = interrupted.wait() => {}
+                _ = hangups.recv() => {}
+                _ = quits.recv() => {}
                 ended = Box::pin(self.plan(fallback()?, &mut is_good)) => ended?,
             }
             is_good.context("interrupted")

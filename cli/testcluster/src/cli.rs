@@ -7,7 +7,7 @@ mod run;
 mod signals;
 mod watcher;
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,6 +19,10 @@ use crate::additions::With;
 use crate::assets;
 use crate::cluster::control::{self, Request};
 use crate::cluster::{Destination, Directory, Launch, version};
+
+/// The path that `start` and `fork` print if they fail. `export KUBECONFIG=$(...)` hides the exit code, and with an empty
+/// variable kubectl would use the user's real cluster.
+const NO_KUBECONFIG: &str = "/dev/null/no-test-cluster\n";
 
 /// The exit code after an error. clap uses the same code for usage errors.
 const ERROR: u8 = 2;
@@ -103,7 +107,12 @@ struct RunningCluster {
 impl Test {
     /// Runs the subcommand, and prints its error if it fails. The calling process must not have started a thread.
     pub fn run(self) -> ExitCode {
+        let prints_kubeconfig =
+            matches!(self.command, Subcommands::Start(_) | Subcommands::Fork(_));
         self.command.run().unwrap_or_else(|error| {
+            if prints_kubeconfig && !std::io::stdout().is_terminal() {
+                drop(print(NO_KUBECONFIG));
+            }
             eprintln!("corten test: {error:#}");
             ExitCode::from(ERROR)
         })

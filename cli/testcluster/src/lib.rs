@@ -13,6 +13,7 @@
 //! additions  what runs beside the API server on request: controllers, the scheduler and simulated nodes
 //! nodes      simulated nodes, which report their pods as running without starting anything
 //! skip       moves the clock forward while the controllers are idle
+//! client     the environment and the temporary directory of a user's program
 //! host       the address of this host that the Service `kubernetes` points to
 //! process    the runtime, the logs and the signals of a process that serves a test cluster
 //! ```
@@ -22,6 +23,7 @@
 mod additions;
 mod assets;
 mod cli;
+pub mod client;
 mod cluster;
 mod host;
 pub mod nodes;

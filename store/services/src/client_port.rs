@@ -136,7 +136,16 @@ where
     let io = TokioIo::new(tokio::io::join(reading, writing));
     let service = hyper::service::service_fn(move |mut request: http::Request<_>| {
         request.extensions_mut().extend(router.extensions.clone());
-        router.routes.clone().call(request)
+        // A web page can send HTTP/1.1 to a loopback port, so only HTTP/2 reaches a gRPC service, as in etcd.
+        let service = request.uri().path().split('/').nth(1);
+        let is_of_grpc = service.is_some_and(|name| name.contains('.'));
+        let mut routes = router.routes.clone();
+        async move {
+            if is_of_grpc {
+                return Ok(plain::not_found());
+            }
+            routes.call(request).await
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -60,6 +60,14 @@ fn assert_refused(outcome: &Outcome, expected: &str) {
     assert_eq!(outcome.stdout, "");
 }
 
+/// Like [`assert_refused`] for a `start` or a `fork`, whose output must not leave a script's `KUBECONFIG` empty.
+#[track_caller]
+fn assert_not_started(outcome: &Outcome, expected: &str) {
+    assert_eq!(outcome.code, Some(2), "{outcome:?}");
+    assert!(outcome.stderr.contains(expected), "{outcome:?}");
+    assert_eq!(outcome.stdout, "/dev/null/no-test-cluster\n");
+}
+
 fn listed(sandbox: &Sandbox) -> Vec<Value> {
     serde_json::from_str(&sandbox.run(&["test", "list", "-o", "json"]).success()).unwrap()
 }
@@ -125,16 +133,24 @@ fn a_cluster_that_cannot_start_says_why_and_leaves_nothing() {
     for (flag, expected) in [
         ("--kubernetes-version=1.36", "Kubernetes 1.35 and 1.37"),
         ("--with=nonsense", "nonsense"),
-        ("--from=absent", "cannot read absent"),
     ] {
         assert_refused(&sandbox.run(&["test", "start", flag]), expected);
         assert_refused(&sandbox.run(&["test", "run", flag, "echo"]), expected);
         assert_nothing_is_left(&sandbox);
     }
+    assert_not_started(
+        &sandbox.run(&["test", "start", "--from=absent"]),
+        "cannot read absent",
+    );
+    assert_refused(
+        &sandbox.run(&["test", "run", "--from=absent", "echo"]),
+        "cannot read absent",
+    );
+    assert_nothing_is_left(&sandbox);
     // This error ends the cluster's process before it can report, so the caller must take it from the log.
     let mut start = sandbox.command(&["test", "start"]);
     let outcome = Outcome::of(start.env("CORTEN_LOG_FORMAT", "nonsense"));
-    assert_refused(&outcome, "CORTEN_LOG_FORMAT");
+    assert_not_started(&outcome, "CORTEN_LOG_FORMAT");
     assert_nothing_is_left(&sandbox);
 }
 
@@ -153,10 +169,14 @@ fn no_command_acts_on_a_kubeconfig_that_is_not_that_of_a_test_cluster() {
             std::fs::copy(&cluster.kubeconfig, directory.join(file)).unwrap();
         }
         let flag = format!("--kubeconfig={name}/kubeconfig");
-        for words in [&["stop"][..], &["fork"], &["skip", "1m"], &["save", "out"]] {
+        for words in [&["stop"][..], &["skip", "1m"], &["save", "out"]] {
             let outcome = cluster.run(&[&["test"], words, &[&flag]].concat());
             assert_refused(&outcome, "is not the kubeconfig of a test cluster");
         }
+        assert_not_started(
+            &cluster.run(&["test", "fork", &flag]),
+            "is not the kubeconfig of a test cluster",
+        );
         assert_eq!(files(&directory), contents);
     }
     assert_refused(&cluster.sandbox.run(&["test", "stop"]), "--kubeconfig");
@@ -183,7 +203,7 @@ fn a_killed_cluster_is_listed_as_dead_until_stop_removes_it() {
     until("the cluster is dead", || {
         (listed(sandbox)[0]["state"] == "dead").then_some(())
     });
-    assert_refused(&cluster.run(&["test", "fork"]), "is not running any more");
+    assert_not_started(&cluster.run(&["test", "fork"]), "is not running any more");
     cluster.run(&["test", "stop"]).success();
     assert_nothing_is_left(sandbox);
 }

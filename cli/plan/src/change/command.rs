@@ -12,7 +12,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
@@ -24,23 +24,23 @@ use crate::copy::{ClusterCopy, pass_at_host_pace};
 const REACTION_TIME: Duration = Duration::from_millis(50);
 /// How long a program may wait for a copy that has settled, on the host's clock. It is enough for two polls of kubectl.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(11);
-/// The flags with which kubectl and Helm would go past the copy's kubeconfig, to a real cluster.
-const FLAGS_OF_OTHER_SERVER: [&str; 3] = ["--kubeconfig", "--server", "--kube-apiserver"];
-/// The variables with which a client would go past the copy's kubeconfig.
-const VARIABLES_OF_OTHER_SERVER: [&str; 10] = [
-    "HELM_KUBEAPISERVER",
-    "HELM_KUBECAFILE",
-    "HELM_KUBECONTEXT",
-    "HELM_KUBETOKEN",
-    "KUBERNETES_MASTER",
-    "KUBERNETES_SERVICE_HOST",
-    "KUBERNETES_SERVICE_PORT",
-    "KUBE_CONFIG_PATHS",
-    "KUBE_HOST",
-    "KUBE_TOKEN",
+/// The words with which a command would go past the copy's kubeconfig, to a real cluster. `sudo` and `doas` drop the variable.
+const WORDS_OF_OTHER_SERVER: [&str; 5] = [
+    "--kubeconfig",
+    "--server",
+    "--kube-apiserver",
+    "sudo",
+    "doas",
 ];
-/// The variables in which clients look for the path of their kubeconfig. The last two are Terraform's.
-const KUBECONFIG_VARIABLES: [&str; 3] = ["KUBECONFIG", "KUBE_CONFIG", "KUBE_CONFIG_PATH"];
+/// The characters that end one command of a shell script.
+const COMMAND_ENDS: [char; 7] = [';', '|', '&', '\n', '(', ')', '`'];
+/// The beginnings of the errors of `kubectl apply -k` that quote nothing from inside a kustomization.
+const HARMLESS_ERRORS: [&str; 4] = [
+    "Error from server",
+    "error: must build at directory",
+    "error: resource mapping not found",
+    "error: unable to find one of",
+];
 
 /// A program that makes a change.
 #[derive(Clone, Debug)]
@@ -69,20 +69,48 @@ impl Command {
     /// Refuses a command that names another cluster than the one in its environment.
     ///
     /// # Errors
-    /// An argument is such a flag, or has one in a script.
+    /// An argument is a flag or another word that does so, or has one in a script.
     pub fn check(&self) -> Result<()> {
+        let Some(word) = self.word_of_other_server() else {
+            return Ok(());
+        };
+        bail!(
+            "with {word}, the command would change a real cluster and not the copy; leave that out, \
+             and choose the cluster with --kubeconfig or --context before the `--`"
+        )
+    }
+
+    fn word_of_other_server(&self) -> Option<&'static str> {
         let texts = Vec::from_iter(self.words.iter().map(|word| word.to_string_lossy()));
-        for word in texts
-            .iter()
-            .flat_map(|text| text.split([' ', '\t', '\n', '=']))
+        texts.join(" ").split(COMMAND_ENDS).find_map(|command| {
+            let mut is_kubectl = false;
+            command.split([' ', '\t', '"', '\'']).find_map(|word| {
+                let (name, value) = word.split_once('=').unzip();
+                let program = name.unwrap_or(word).rsplit('/').next().unwrap_or_default();
+                // The words after `--` are those of a container's command.
+                is_kubectl = (is_kubectl && word != "--") || program == "kubectl";
+                match program {
+                    "KUBECONFIG" if value.is_some() => Some("KUBECONFIG="),
+                    // Helm's `-s` means something else.
+                    "-s" if is_kubectl => Some("-s"),
+                    _ => WORDS_OF_OTHER_SERVER.into_iter().find(|it| *it == program),
+                }
+            })
+        })
+    }
+
+    /// The program's `errors`, unless they may come from Kustomize, which quotes the values of Secrets in many forms.
+    fn shown(&self, errors: String) -> String {
+        let is_harmless = |line: &str| HARMLESS_ERRORS.iter().any(|it| line.starts_with(it));
+        let mut lines = errors
+            .lines()
+            .filter(|it| !it.starts_with('#') && !it.starts_with("Warning:"));
+        if !self.words.iter().any(|it| it == "--kustomize") || lines.next().is_none_or(is_harmless)
         {
-            ensure!(
-                !FLAGS_OF_OTHER_SERVER.contains(&word),
-                "with {word}, the command would change a real cluster and not the copy; leave that flag out, \
-                 and choose the cluster with --kubeconfig or --context before the `--`"
-            );
+            return errors;
         }
-        Ok(())
+        "its error is not shown, because it may quote a Secret; `kubectl kustomize` prints it"
+            .to_owned()
     }
 
     /// Runs the program to its end. Returns how it has failed, if it has.
@@ -112,7 +140,10 @@ impl Command {
                 )
             }
             Some(status) if status.success() => None,
-            Some(status) => Some(Failure::Ended(format!("ends with {status}"), errors)),
+            Some(status) => Some(Failure::Ended(
+                format!("ends with {status}"),
+                self.shown(errors),
+            )),
         })
     }
 
@@ -121,13 +152,7 @@ impl Command {
         let (program, arguments) = self.words.split_first().context("no command is given")?;
         let mut command = std::process::Command::new(program);
         command.args(arguments).process_group(0);
-        for name in VARIABLES_OF_OTHER_SERVER {
-            command.env_remove(name);
-        }
-        for name in KUBECONFIG_VARIABLES {
-            command.env(name, &kubeconfig);
-        }
-        command.env("KUBECACHEDIR", copy.files.client_cache());
+        corten_testcluster::client::point_at(&mut command, &kubeconfig, &copy.files.client_cache());
         // A process outside the terminal's foreground group would be stopped when it reads from the terminal.
         if std::io::stdin().is_terminal() {
             command.stdin(Stdio::null());
@@ -172,6 +197,35 @@ async fn wait(copy: &ClusterCopy, child: &mut Child) -> Result<Option<ExitStatus
             last_jump = Instant::now();
         } else {
             pass_at_host_pace().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_names_another_cluster_is_refused() {
+        for (script, word) in [
+            ("kubectl apply -f app.yaml --server-side", None),
+            ("helm template -s app.yaml chart | kubectl apply -f -", None),
+            ("kubectl get pods; curl -s example.com", None),
+            ("kubectl run tool --image=tool -- curl -s example.com", None),
+            ("cat $KUBECONFIG", None),
+            (
+                "kubectl \"--kubeconfig=$FILE\" get pods",
+                Some("--kubeconfig"),
+            ),
+            ("/usr/bin/kubectl get pods -s localhost", Some("-s")),
+            ("true;sudo helm list", Some("sudo")),
+            ("env KUBECONFIG=/etc/other helm list", Some("KUBECONFIG=")),
+        ] {
+            let command = Command {
+                words: ["sh", "-c", script].map(OsString::from).into(),
+                shows_output: true,
+            };
+            assert_eq!(command.word_of_other_server(), word, "{script}");
         }
     }
 }

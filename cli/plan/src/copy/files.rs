@@ -39,7 +39,7 @@ impl Files {
         let directory = tempfile::Builder::new()
             .prefix("corten-plan-")
             .permissions(std::fs::Permissions::from_mode(0o700))
-            .tempdir();
+            .tempdir_in(corten_testcluster::client::own_temp_dir()?);
         let directory = directory.context("cannot create a temporary directory")?;
         let write = |name: &str, text: &str| {
             let path = directory.path().join(name);

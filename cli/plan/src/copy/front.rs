@@ -3,7 +3,7 @@
 //!
 //! Invariant: a list of objects that were not copied is forbidden. It never looks empty.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -35,15 +35,19 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
 use super::files::Files;
 use super::recorder::Recorder;
 use super::redact;
+use super::time::pass_at_host_pace;
 use crate::contents::Contents;
 
 /// The size of a request's body that the front reads. The API server has a lower limit, and says so.
 const BODY_BYTES_MAX: usize = 16 << 20;
+/// The number of connections whose TLS handshake may be in progress.
+const HANDSHAKES_MAX: usize = 64;
 /// How long after a request the same request counts as polling, on the host's clock.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(300);
 /// How long after its last repeated request a client still counts as polling. kubectl and Helm poll every few seconds.
@@ -177,27 +181,44 @@ impl Front {
         let listener = listener.context("cannot listen on 127.0.0.1")?;
         let kubeconfig = files.write_kubeconfig(&self.contents, listener.local_addr()?)?;
         let acceptor = TlsAcceptor::from(tls::server_config(&files.serving, ClientAuth::Required)?);
-        let front = Arc::clone(self);
-        // No connection has a timeout, because a jump of the clock would end it.
-        spawn("front", TaskKind::Background, async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                drop(stream.set_nodelay(true));
-                let handshake = acceptor.accept(stream);
-                let front = Arc::clone(&front);
-                spawn("connection", TaskKind::Connection, async move {
-                    let stream = TokioIo::new(handshake.await.ok()?);
-                    let service = hyper::service::service_fn(move |request| {
-                        Arc::clone(&front).serve(request)
-                    });
-                    auto::Builder::new(TokioExecutor::new())
-                        .serve_connection(stream, service)
-                        .await
-                        .ok()
-                });
-            }
-        });
+        spawn(
+            "front",
+            TaskKind::Background,
+            Arc::clone(self).accept(listener, acceptor),
+        );
         *self.kubeconfig.lock() = Some(kubeconfig.clone());
         Ok(kubeconfig)
+    }
+
+    /// Serves each connection. None has a timeout, because a jump of the clock would end it. Instead, the oldest handshake
+    /// gives way to a new one, so that idle connections of other local users cannot take all descriptors.
+    async fn accept(self: Arc<Self>, listener: TcpListener, acceptor: TlsAcceptor) {
+        let mut handshakes = VecDeque::<JoinHandle<_>>::new();
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                pass_at_host_pace().await;
+                continue;
+            };
+            drop(stream.set_nodelay(true));
+            handshakes.retain(|it| !it.is_finished());
+            if handshakes.len() >= HANDSHAKES_MAX
+                && let Some(oldest) = handshakes.pop_front()
+            {
+                oldest.abort();
+            }
+            let handshake = acceptor.accept(stream);
+            let front = Arc::clone(&self);
+            handshakes.push_back(spawn("handshake", TaskKind::Connection, async move {
+                let stream = TokioIo::new(handshake.await.ok()?);
+                let service =
+                    hyper::service::service_fn(move |request| Arc::clone(&front).serve(request));
+                spawn("connection", TaskKind::Connection, async move {
+                    let server = auto::Builder::new(TokioExecutor::new());
+                    server.serve_connection(stream, service).await.ok()
+                });
+                Some(())
+            }));
+        }
     }
 
     async fn serve(

@@ -39,6 +39,9 @@ const SERVER_METADATA: [&str; 5] = [
 const JOB_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 /// The start of the random name of a pod's volume for its service account's token.
 const TOKEN_VOLUME: &str = "kube-api-access-";
+/// The number of kept answers from which a copy sends no more dry runs for its controllers. Each pod of an indexed Job differs,
+/// so a tenant could otherwise have a plan send any number of them with the rights of its user.
+const ANSWERS_MAX: usize = 2000;
 
 /// A dry run that a copy asks for, and where its reply goes.
 pub(crate) type DryRunCall = (DryRun, oneshot::Sender<Result<Reply>>);
@@ -155,6 +158,12 @@ impl Webhooks {
         let mut answers = self.answers.lock().await;
         if let Some(known) = answers.get(&key(&object)) {
             return known.clone();
+        }
+        if answers.len() >= ANSWERS_MAX
+            && call.request["userInfo"]["username"] != *self.contents.user_name()
+        {
+            let reason = "the plan has sent too many for the copy's controllers";
+            return Err(Status::too_many_requests(reason, 0));
         }
         let mut sent = object.clone();
         let write = match operation {

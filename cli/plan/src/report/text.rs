@@ -251,11 +251,23 @@ fn clean(text: &str) -> String {
     }
 }
 
-/// `text` with a backslash before each character that could begin markup or a mention.
+/// `text` as Markdown that shows it literally.
 fn escape(text: &str) -> String {
+    Vec::from_iter(text.split(' ').map(escape_word)).join(" ")
+}
+
+fn escape_word(word: &str) -> String {
+    // GitHub makes mentions and links after it has resolved backslashes, but not in code.
+    let lowered = word.to_ascii_lowercase();
+    if ["@", "#", "://", "www."]
+        .iter()
+        .any(|it| lowered.contains(it))
+    {
+        return format!("`{}`", word.replace(['`', '|'], "'"));
+    }
     let mut escaped = String::new();
-    for character in text.chars() {
-        if "\\`*_[]<>|&~@#".contains(character) {
+    for character in word.chars() {
+        if "\\`*_[]<>|&~".contains(character) {
             escaped.push('\\');
         }
         escaped.push(character);
@@ -272,4 +284,15 @@ fn lines(prefix: &str, all: impl IntoIterator<Item = String>) -> String {
 /// Joins the parts that are not empty with empty lines.
 fn paragraphs(parts: [String; 3]) -> String {
     Vec::from_iter(parts.into_iter().filter(|it| !it.is_empty())).join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn text_from_the_cluster_is_no_markup_mention_or_link() {
+        assert_eq!(
+            super::escape("ask @example at https://example.invalid or <b>`here`"),
+            r"ask `@example` at `https://example.invalid` or \<b\>\`here\`"
+        );
+    }
 }

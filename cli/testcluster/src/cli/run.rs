@@ -23,8 +23,6 @@ const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 /// What a shell adds to the number of the signal that has ended a command.
 const SIGNALLED: i32 = 128;
-/// The variables by which Kubernetes clients find the API server of the cluster in whose pod they run.
-const IN_CLUSTER_VARIABLES: [&str; 2] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"];
 
 /// The arguments of `run`.
 #[derive(Debug, clap::Args)]
@@ -79,15 +77,12 @@ fn execute(
 ) -> Result<Ending> {
     let (program, arguments) = words.split_first().context("no command is given")?;
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .env("KUBECONFIG", directory.kubeconfig());
-    // The cache in the home directory is keyed by the port, which a later cluster may get too, and is never cleaned.
-    command.env("KUBECACHEDIR", directory.client_cache());
-    // In a CI job that runs in a pod, a client that tries these variables first would act on the real cluster.
-    for name in IN_CLUSTER_VARIABLES {
-        command.env_remove(name);
-    }
+    command.args(arguments);
+    crate::client::point_at(
+        &mut command,
+        &directory.kubeconfig(),
+        &directory.client_cache(),
+    );
     let group = Group::choose();
     watcher.watch(&mut command, group)?;
     let ended = signals::supervise(command, group);

@@ -4,7 +4,7 @@
 //! holder of a POSIX lock, so no pid file is needed, which could name another process by now.
 //!
 //! Invariant: a [`Directory`] has a name that this module has made, and nothing in it is opened or removed unless it is a
-//! real directory of this user. Other users can see the name in `/tmp`, and can take it while the directory is not there.
+//! real directory of this user.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -17,6 +17,8 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, Pid, Signal, fcntl_getlk, geteuid, kill_process};
 use serde::{Deserialize, Serialize};
+
+use crate::client::own_temp_dir;
 
 /// A directory's name is this prefix and a random ID. A fork has the ID of its first ancestor, a dot, and its own ID.
 const PREFIX: &str = "corten-test-";
@@ -47,7 +49,9 @@ pub(crate) struct Description {
 impl Directory {
     /// Chooses the directory for a new cluster.
     pub(crate) fn for_new_cluster() -> Result<Self> {
-        Ok(Self(parent()?.join(format!("{PREFIX}{}", random_id()))))
+        Ok(Self(
+            own_temp_dir()?.join(format!("{PREFIX}{}", random_id())),
+        ))
     }
 
     /// Chooses the directory for a fork of this cluster, beside this directory.
@@ -78,7 +82,7 @@ impl Directory {
 
     /// The directories of this user's clusters in the temporary directory, also those of clusters that were killed.
     pub(crate) fn all() -> Result<Vec<Self>> {
-        Self::all_in(&parent()?)
+        Self::all_in(&own_temp_dir()?)
     }
 
     fn all_in(parent: &Path) -> Result<Vec<Self>> {
@@ -271,14 +275,6 @@ fn take_from_writer(lock: File) -> Result<File> {
         }
         rustix::io::retry_on_intr(|| fcntl_lock(&lock, FlockOperation::LockShared))?;
     }
-}
-
-/// The directory in which the directories of new clusters are created.
-fn parent() -> Result<PathBuf> {
-    let path = Some(std::env::temp_dir()).filter(|path| !path.as_os_str().is_empty());
-    let path = path.unwrap_or_else(|| "/tmp".into());
-    fs::canonicalize(&path)
-        .with_context(|| format!("cannot use the temporary directory {}", path.display()))
 }
 
 fn random_id() -> String {

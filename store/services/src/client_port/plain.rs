@@ -36,7 +36,7 @@ pub async fn answer(replica: &dyn Replica, request: &Parts) -> Response<Body> {
     }
     let path = request.uri.path();
     if !matches!(path, "/health" | "/version") && !health::is_check(path) {
-        return text(StatusCode::NOT_FOUND, "404 page not found\n");
+        return not_found();
     }
     if let Some(refusal) = refuse_method(&request.method) {
         return refusal;
@@ -47,6 +47,10 @@ pub async fn answer(replica: &dyn Replica, request: &Parts) -> Response<Body> {
         "/version" => json(StatusCode::OK, version()),
         path => health::checks(replica, path, query).await,
     }
+}
+
+pub(super) fn not_found() -> Response<Body> {
+    text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 /// Whether a request with these headers is a gRPC call.

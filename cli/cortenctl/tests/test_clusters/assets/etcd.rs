@@ -139,6 +139,7 @@ fn the_client_port_serves_the_health_checks_and_the_version() {
     let version = etcd.get("/version").unwrap();
     assert!(version.contains(r#""etcdserver":"3.6."#));
     assert_eq!(etcd.get("/other"), None);
+    assert_eq!(etcd.get("/etcdserverpb.Maintenance/Status"), None);
 }
 
 #[tokio::test]

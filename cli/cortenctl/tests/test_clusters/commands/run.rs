@@ -315,11 +315,14 @@ fn ctrl_c_ends_a_command_that_has_left_the_foreground_and_leaves_no_process() {
 fn the_command_gets_nothing_of_the_cluster_in_whose_pod_it_runs_and_a_cache_that_goes_away() {
     let sandbox = Sandbox::new();
     let script = r#"mkdir -p "$KUBECACHEDIR/discovery" &&
-        test -z "$KUBERNETES_SERVICE_HOST$KUBERNETES_SERVICE_PORT" && cat "$KUBECONFIG""#;
+        test -z "$KUBERNETES_SERVICE_HOST$KUBERNETES_SERVICE_PORT$HELM_KUBEAPISERVER$K8S_AUTH_HOST" &&
+        test "$KUBE_CONFIG_PATH" = "$KUBECONFIG" && cat "$KUBECONFIG""#;
     let mut run = sandbox.command(&["test", "run", "--", "sh", "-c", script]);
     run.envs([
         ("KUBERNETES_SERVICE_HOST", "192.0.2.1"),
         ("KUBERNETES_SERVICE_PORT", "443"),
+        ("HELM_KUBEAPISERVER", "https://192.0.2.1"),
+        ("K8S_AUTH_HOST", "https://192.0.2.1"),
     ]);
     let kubeconfig: serde_json::Value = Outcome::of(&mut run).success().parse().unwrap();
     assert_eq!(kubeconfig["contexts"][0]["context"]["namespace"], "default");

@@ -3,7 +3,9 @@
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::{CONFIG_MAPS, assert_nothing_is_left, assert_refused, config_map, listed};
+use super::{
+    CONFIG_MAPS, assert_not_started, assert_nothing_is_left, assert_refused, config_map, listed,
+};
 use crate::harness::{Cluster, Sandbox, until};
 
 const WIDGETS: &str = "/apis/example.com/v1/widgets";
@@ -108,7 +110,7 @@ fn a_saved_state_takes_other_additions_but_no_other_version() {
     let save = ["test", "run", "--with=gc", "--save=base", "true"];
     sandbox.run(&save).success();
     let older = sandbox.run(&["test", "start", "--from=base", "--kubernetes-version=1.35"]);
-    assert_refused(&older, "the saved state is of Kubernetes 1.37");
+    assert_not_started(&older, "the saved state is of Kubernetes 1.37");
     let cluster = sandbox.start(&["--from=base", "--with=nodes=2"]);
     assert_eq!(cluster.list("/api/v1/nodes").len(), 2);
     assert_eq!(listed(&sandbox)[0]["with"], "nodes=2");
@@ -188,13 +190,13 @@ fn a_state_that_is_cut_short_damaged_or_newer_is_a_clear_error() {
     ] {
         std::fs::write(&file, bytes).unwrap();
         let expected = format!("base: the saved state {expected}");
-        assert_refused(&sandbox.run(&["test", "start", &flag]), &expected);
+        assert_not_started(&sandbox.run(&["test", "start", &flag]), &expected);
         assert_refused(&sandbox.run(&["test", "run", &flag, "echo"]), &expected);
         assert_nothing_is_left(&sandbox);
     }
     std::fs::write(&file, "kind: Pod").unwrap();
     let outcome = sandbox.run(&["test", "start", &flag]);
-    assert_refused(&outcome, "not the saved state of a test cluster");
+    assert_not_started(&outcome, "not the saved state of a test cluster");
 }
 
 #[cfg(target_os = "linux")]

@@ -113,7 +113,7 @@ fn a_kept_copy_has_the_change_and_goes_with_its_files_at_a_signal() {
     let service = format!("{DEFAULT}/services/web");
     assert_eq!(Api::new(kubeconfig.as_ref()).find(&service), None);
     assert!(cluster.find(&service).is_some());
-    kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGINT).unwrap();
+    kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGHUP).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));
     assert!(!std::fs::exists(&kubeconfig).unwrap());
 }
@@ -268,6 +268,21 @@ fn a_refused_secret_is_told_by_its_fields_and_never_by_their_values() {
         assert!(findings.contains(expected), "{findings}");
         assert!(!findings.contains('~'), "{findings}");
     }
+}
+
+#[test]
+fn an_error_of_kustomize_shows_no_secret() {
+    let cluster = Cluster::start(&[]);
+    let generator = json!({"name": "login", "literals": ["password=swordfish", "pin"]});
+    let kustomization = json!({"secretGenerator": [generator]});
+    cluster
+        .sandbox
+        .write("kustomization.yaml", &kustomization.to_string());
+
+    let outcome = cluster.run(&["plan", "apply", "-k", "."]);
+    super::assert_error(&outcome, "`kubectl kustomize` prints it");
+    assert!(!format!("{outcome:?}").contains("swordfish"));
+    super::assert_error(&cluster.run(&["plan", "apply", "-k", "absent"]), "absent");
 }
 
 #[test]
