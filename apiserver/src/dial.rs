@@ -155,8 +155,8 @@ impl Dialer {
         metrics::register(admin, &self.tunnels, &self.dials);
     }
 
-    /// Connects to `address` of `pod`. `node` is the pod's node; without it, the address is dialed directly. The caller
-    /// must limit the time.
+    /// Connects to `address` of `pod`. `node` is the pod's node; without it, the address is dialed directly, unless this
+    /// server uses only tunnels. The caller must limit the time.
     pub async fn pod(
         self: &Arc<Self>,
         node: Option<&Node>,
@@ -167,6 +167,9 @@ impl Dialer {
     ) -> io::Result<Connection> {
         let host = address.ip().to_string();
         let Some(node) = node else {
+            if self.tunnel_use == TunnelUse::Always {
+                return Err(io::Error::other("the pod has no Node, and so no tunnel"));
+            }
             return direct(&host, address.port()).await;
         };
         let dial = route::Dial {

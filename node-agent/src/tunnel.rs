@@ -100,8 +100,12 @@ impl Tunnels {
     }
 
     async fn serve_pod(&self, request: Request) {
+        let is_local = |ip| {
+            let assigned = corten_net::address::list().unwrap_or_default();
+            assigned.iter().any(|it| it.address.addr() == ip)
+        };
         let address = loop {
-            match targets::resolve(&request.target, &*self.pods) {
+            match targets::resolve(&request.target, &*self.pods, is_local) {
                 Ok(address) => break address,
                 Err(_) if self.started.elapsed() < STARTUP => sleep(STARTUP_POLL_INTERVAL).await,
                 Err(why) => {

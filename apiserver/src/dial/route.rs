@@ -86,7 +86,10 @@ impl Dialer {
         if self.tunnel_use == TunnelUse::Never {
             return self.connect_directly(dial).await;
         }
-        let route = self.route(dial.node, Certainty::LastKnown).await;
+        let mut route = self.route(dial.node, Certainty::LastKnown).await;
+        if route.is_none() && !dial.is_safe_to_dial(self.tunnel_use) {
+            route = self.route(dial.node, Certainty::Proven).await;
+        }
         if route != Some(Route::Tunnel) {
             return self.race(dial, route).await;
         }

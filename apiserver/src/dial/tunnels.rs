@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_api::status::{Reason, Status};
+use corten_base::limit::ClientLimit;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_tunnel::{Opener, PROTOCOL, SERVER_HEADER, Server};
@@ -18,7 +19,7 @@ use http::{Request, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::http::request::{Body, RequestInfo, empty};
@@ -33,6 +34,8 @@ const TUNNELS_MAX: usize = 20_000;
 ///
 /// Beyond this limit, the node's oldest tunnel is closed.
 const NODE_TUNNELS_MAX: usize = 4;
+/// The number of further tunnels that a node with [`NODE_TUNNELS_MAX`] open ones may be starting.
+const NODE_STARTS_MAX: usize = 12;
 /// For how long a node is remembered after its last tunnel has ended. It is then dialed like a node without tunnels.
 const MEMORY: Duration = Duration::from_secs(600);
 /// The time limit for starting a tunnel, and for the node's answer to a list of API servers.
@@ -58,7 +61,8 @@ pub struct Tunnels {
     nodes: Mutex<Nodes>,
     /// Notified when a node gets a tunnel or its probe ends.
     changed: Notify,
-    slots: Arc<Semaphore>,
+    /// One permit for each tunnel that is open or starting, by its node.
+    slots: ClientLimit<String>,
     next_number: AtomicU64,
     /// This API server's ID, and the signal that closes all tunnels. Set when the server starts.
     running: OnceLock<(String, Shutdown)>,
@@ -110,10 +114,6 @@ pub(super) struct Known {
 }
 
 impl Default for Tunnels {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "tunnels belong to nodes, and are also counted by node"
-    )]
     fn default() -> Self {
         Self {
             nodes: Mutex::new(Nodes {
@@ -121,7 +121,7 @@ impl Default for Tunnels {
                 swept: Instant::now(),
             }),
             changed: Notify::new(),
-            slots: Arc::new(Semaphore::new(TUNNELS_MAX)),
+            slots: ClientLimit::new(TUNNELS_MAX, NODE_TUNNELS_MAX + NODE_STARTS_MAX),
             next_number: AtomicU64::new(0),
             running: OnceLock::new(),
             servers: watch::Sender::default(),
@@ -143,6 +143,7 @@ impl Tunnels {
             && info.resource == "nodes"
             && info.api_group.is_empty()
             && info.verb == Verb::Create
+            && info.parts.len() == 3
     }
 
     /// Begins to accept tunnels as the API server `id`. They are closed when `stop` is triggered.
@@ -182,8 +183,9 @@ impl Tunnels {
             let message = "the node has a tunnel to this API server already";
             return Err(Status::with_code(409, Reason::AlreadyExists, message));
         }
-        let slot = Arc::clone(&self.slots).try_acquire_owned();
-        let slot = slot.map_err(|_| Status::too_many_requests("too many tunnels are open", 10))?;
+        let slot = self.slots.try_acquire(credential.node.clone());
+        let slot =
+            slot.ok_or_else(|| Status::too_many_requests("too many tunnels are open", 10))?;
         let response = Response::builder()
             .status(StatusCode::SWITCHING_PROTOCOLS)
             .header(CONNECTION, "Upgrade")

@@ -370,11 +370,12 @@ impl FilterChain {
             record.stream = compute::admit_stream()?;
         }
 
-        // A request for a tunnel is the only one whose handler needs the connection's certificate.
+        // A request for a tunnel is the only one whose handler needs the connection's certificate. A gRPC call has not
+        // been authorized yet.
         if let Some(tunnels) = self
             .dialer()
             .tunnels()
-            .filter(|_| Tunnels::is_request(&info))
+            .filter(|_| !record.grpc && Tunnels::is_request(&info))
         {
             return tunnels.accept(&info, node_credential(peer, &user), request);
         }

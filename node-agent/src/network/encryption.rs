@@ -141,9 +141,15 @@ impl Encryption {
         nodes: Cache<Node>,
     ) -> Self {
         let bridge = network.config.bridge.clone();
+        // A key file that is lost or unreadable must not make the node send pod traffic in the clear.
+        let may_have_key = config
+            .data_dir
+            .join(KEY_FILE)
+            .try_exists()
+            .unwrap_or(config.is_on);
         let (phase, is_guarded) = plan::first_phase(plan::Found {
             is_on: config.is_on,
-            has_key: config.data_dir.join(KEY_FILE).exists(),
+            has_key: may_have_key || guard::is_enforcing(),
             is_switching: config.run_dir.join(SWITCH_FILE).exists(),
             has_pod_network: link::exists(&bridge).unwrap_or(false),
         });

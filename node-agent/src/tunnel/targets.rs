@@ -2,24 +2,31 @@
 //!
 //! Invariant: each address comes from the agent's own record of a running pod, and never from the request alone.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use corten_tunnel::Target;
 
 use crate::server::access::PodAccess;
 use crate::traits::PodView;
 
-/// The address to connect to for `target`, or why the target is refused.
-pub(super) fn resolve(target: &Target, pods: &dyn PodAccess) -> Result<SocketAddr, String> {
+/// The address to connect to for `target`, or why the target is refused. `is_local` tells whether the host has an address.
+pub(super) fn resolve(
+    target: &Target,
+    pods: &dyn PodAccess,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> Result<SocketAddr, String> {
     match target {
         Target::Pod {
             namespace,
             name,
             address,
-        } => of_pod(pods.find(namespace, name).as_ref(), *address)
+        } => of_pod(pods.find(namespace, name).as_ref(), *address, is_local)
             .map_err(|problem| format!("the pod {namespace}/{name} {problem}")),
         Target::HostPort(port) => {
-            let found = pods.pods().iter().find_map(|pod| of_host_port(pod, *port));
+            let found = pods
+                .pods()
+                .iter()
+                .find_map(|pod| of_pod(Some(pod), of_host_port(pod, *port)?, &is_local).ok());
             found.ok_or_else(|| format!("no running pod declares the node's TCP port {port}"))
         }
         Target::Agent => Err("the agent's own server has no address to dial".to_owned()),
@@ -28,13 +35,21 @@ pub(super) fn resolve(target: &Target, pods: &dyn PodAccess) -> Result<SocketAdd
 
 /// Checks that `address` belongs to `pod`. Any port is allowed, as on a direct connection. That includes the ports of
 /// the host if the pod is in the host's network, because such a pod need not declare the ports that it listens on.
-fn of_pod(pod: Option<&PodView>, address: SocketAddr) -> Result<SocketAddr, &'static str> {
+fn of_pod(
+    pod: Option<&PodView>,
+    address: SocketAddr,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> Result<SocketAddr, &'static str> {
     let pod = pod.ok_or("is not on this node")?;
     if !pod.has_network() {
         return Err("does not run");
     }
     if !pod.pod_ips.contains(&address.ip()) {
         return Err("has another address");
+    }
+    // With a cloud provider, a pod in the host's network takes its addresses from the Node's status, which others can write.
+    if pod.host_network && !is_local(address.ip()) {
+        return Err("has an address that is not on this host");
     }
     Ok(address)
 }
@@ -95,8 +110,20 @@ mod tests {
             (Some(ended), "10.0.0.5:443", Some("does not run")),
             (None, "10.0.0.5:443", Some("is not on this node")),
         ] {
-            let outcome = of_pod(pod.as_ref(), address.parse().unwrap());
+            let outcome = of_pod(pod.as_ref(), address.parse().unwrap(), |_| false);
             assert_eq!(outcome.err(), refusal, "{address}");
+        }
+    }
+
+    #[test]
+    fn a_pod_in_the_hosts_network_is_dialed_only_at_an_address_of_the_host() {
+        let pod = PodView {
+            host_network: true,
+            ..running()
+        };
+        for is_local in [true, false] {
+            let outcome = of_pod(Some(&pod), "10.0.0.5:443".parse().unwrap(), |_| is_local);
+            assert_eq!(outcome.is_ok(), is_local);
         }
     }
 

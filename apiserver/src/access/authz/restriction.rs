@@ -1,18 +1,19 @@
-//! The NodeRestriction admission plugin: limits the content of writes by node agents. Other users are not affected.
+//! The NodeRestriction admission plugin: limits the content of writes by node agents, and keeps their keys their own.
 //!
 //! Invariant: an agent changes only its own Node, Lease and pods, and cannot set node labels that attract workloads
 //! meant for other nodes.
 
 use corten_api::codec::Decode;
 use corten_api::json::Get;
+use corten_api::meta;
 use corten_api::references::{Referent, references_of};
-use corten_api::rules::MetaExt;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_INSTANCE_TYPE, LABEL_INSTANCE_TYPE_BETA,
     LABEL_OS, LABEL_OS_BETA, LABEL_REGION, LABEL_REGION_BETA, LABEL_ZONE, LABEL_ZONE_BETA,
     MIRROR_POD,
 };
 use corten_api::rules::load_balancer::LEASE_LABEL;
+use corten_api::rules::{MetaExt, wireguard};
 use corten_json::Value;
 use k8s_openapi::api::authentication::v1::BoundObjectReference;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -65,11 +66,11 @@ pub enum Operation {
     Delete,
 }
 
-/// Checks a write against the NodeRestriction rules. Writes by users other than node agents always pass. The error is
+/// Checks a write against the NodeRestriction rules. Other users than node agents only cannot set a node's key. The error is
 /// the text that follows `... is forbidden: ` in the response.
 pub fn check(write: &Write<'_>) -> Result<(), String> {
     let Some(node) = write.user.node_name() else {
-        return Ok(());
+        return key_in_status(write);
     };
     match (write.group, write.resource, write.subresource) {
         ("", "pods", sub) => pod(write, node, sub),
@@ -85,6 +86,22 @@ pub fn check(write: &Write<'_>) -> Result<(), String> {
         ("coordination.k8s.io", "leases", _) => lease(write, node),
         _ => Ok(()),
     }
+}
+
+/// Checks that a user who is no node leaves the WireGuard key alone in a write of a Node's status. Monitors such as
+/// node-problem-detector may write the status of all Nodes, and whoever sets a key gets the traffic of that node's pods.
+fn key_in_status(write: &Write<'_>) -> Result<(), String> {
+    if (write.group, write.resource, write.subresource) != ("", "nodes", "status") {
+        return Ok(());
+    }
+    let key = |node| meta::annotation(node, wireguard::ANNOTATION);
+    if write.old.map(key) == write.new.map(key) {
+        return Ok(());
+    }
+    Err(format!(
+        "only the node itself may change the annotation {} through its status",
+        wireguard::ANNOTATION
+    ))
 }
 
 fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
@@ -238,6 +255,17 @@ fn node_object(write: &Write<'_>, node: &str) -> Result<(), String> {
         return Err(format!(
             "node {node:?} is not allowed to modify ownerReferences"
         ));
+    }
+    // With a finalizer, a node would stay a peer of the others after its Node was deleted.
+    let had = old.metadata.finalizers.as_deref().unwrap_or_default();
+    if new
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|it| !had.contains(it))
+    {
+        return Err(format!("node {node:?} is not allowed to add finalizers"));
     }
     let mut forbidden = changed_labels(old.metadata, new.metadata);
     forbidden.retain(|label| !may_set(label));

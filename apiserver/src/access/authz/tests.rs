@@ -470,3 +470,34 @@ fn denials_are_retryable_while_rules_are_loading() {
     let never = require(&Loading(false), &question).expect_err("not ever");
     assert_eq!(never.code(), 403);
 }
+
+#[test]
+fn only_a_node_sets_its_key_through_its_status_and_it_adds_no_finalizer() {
+    let node = User::authenticated("system:node:n1", ["system:nodes"]);
+    let monitor = User::authenticated("monitor", ["monitors"]);
+    let old = json!({"metadata": {"name": "n1"}});
+    let keyed = json!({"metadata": {"name": "n1", "annotations": {"corten.dev/wireguard": "{}"}}});
+    let held = json!({"metadata": {"name": "n1", "finalizers": ["example.com/hold"]}});
+    for (user, new, is_allowed) in [
+        (&node, &keyed, true),
+        (&monitor, &keyed, false),
+        (&monitor, &held, true),
+        (&node, &held, false),
+    ] {
+        let write = restriction::Write {
+            group: "",
+            resource: "nodes",
+            subresource: "status",
+            name: "n1",
+            old: Some(&old),
+            new: Some(new),
+            ..write_of(user)
+        };
+        assert_eq!(
+            restriction::check(&write).is_ok(),
+            is_allowed,
+            "{} {new}",
+            user.name
+        );
+    }
+}

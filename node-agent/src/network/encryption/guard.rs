@@ -41,6 +41,11 @@ pub fn block_default_route(pods: &[IpNet]) -> corten_net::Result<()> {
         .try_for_each(|pods| route::add_special(Special::Unreachable(*pods), ROUTING_ID))
 }
 
+/// Whether the nftables table drops unencrypted pod traffic at this moment.
+pub(super) fn is_enforcing() -> bool {
+    nftables::has_rules("inet", TABLE, "leaving").unwrap_or(false)
+}
+
 /// Removes both parts of the guard.
 pub(super) fn remove() -> Result<(), Error> {
     rule::delete_all(ROUTING_ID);
@@ -89,13 +94,13 @@ impl Guard {
     /// Makes the host drop all unencrypted pod traffic. A failure of one part of the guard does not keep out the other.
     pub(super) fn enforce(&mut self) -> Result<(), Error> {
         let routing = self.enforce_by_routing();
-        let content = self.reply_chain(None) + &self.loop_chain() + &self.dropping_chains();
+        let content = self.reply_chain(None) + &self.device_chains() + &self.dropping_chains();
         self.write(content).and(routing.map_err(Error::from))
     }
 
     /// Lets unencrypted pod traffic pass by the routes to other nodes. Replies to `tunneled_hosts` are encrypted.
     pub(super) fn permit(&mut self, tunneled_hosts: &BTreeSet<IpAddr>) -> Result<(), Error> {
-        self.write(self.reply_chain(Some(tunneled_hosts)) + &self.loop_chain())
+        self.write(self.reply_chain(Some(tunneled_hosts)) + &self.device_chains())
     }
 
     /// Routes the replies that the nftables table has marked into the device, which must be up.
@@ -166,6 +171,25 @@ impl Guard {
             ));
         }
         chain("replies", "prerouting", -150, &rules)
+    }
+
+    /// The chains that the device needs for as long as it exists.
+    fn device_chains(&self) -> String {
+        self.loop_chain() + &self.transit_chain()
+    }
+
+    /// The chain that lets peers reach only this node's pods and Services. WireGuard checks only the source of a packet, so
+    /// the node would otherwise forward a peer's packets into its own network, even from outside a NAT.
+    fn transit_chain(&self) -> String {
+        let rules = [
+            format!("iifname != \"{DEVICE}\" accept"),
+            format!("oifname \"{}\" accept", self.bridge),
+            "ct direction reply accept".to_owned(),
+            "ct state related accept".to_owned(),
+            "ct status dnat accept".to_owned(),
+            "drop".to_owned(),
+        ];
+        chain("transit", "forward", 0, &rules)
     }
 
     /// The chain that keeps the device's own packets out of the device, where they would be wrapped again and again. A peer

@@ -50,6 +50,7 @@ pub(in crate::network) enum Path {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Found {
     pub(super) is_on: bool,
+    /// Whether an earlier process has made a key, which its file or the guard shows.
     pub(super) has_key: bool,
     /// Whether an earlier process was turning encryption on or off, since the host's boot.
     pub(super) is_switching: bool,

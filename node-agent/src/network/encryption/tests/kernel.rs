@@ -198,6 +198,11 @@ fn a_node_without_a_device_is_not_ready_and_neither_sends_nor_accepts_pod_traffi
         ([false; 3], [false; 3])
     );
 
+    std::fs::remove_file(directory.path().join(KEY_FILE)).expect("the key");
+    let cache = Cache::fixed(nodes.clone(), CacheOptions::all());
+    node.run(|| Encryption::start(config(directory.path()), Arc::clone(&network), cache));
+    assert_eq!(hosts.entering(), [false; 3]);
+
     node.run(remove).expect("removed");
     assert_eq!((hosts.leaving(), hosts.entering()), ([true; 3], [true; 3]));
     let left = node.sh("ip rule; ip route show table all; ip link; nft list tables");
@@ -243,6 +248,29 @@ fn the_devices_own_packets_never_enter_it_but_those_of_a_pod_with_its_port_do() 
     assert_eq!(first_to_arrive(), "pod");
     node.sh("nft flush chain inet corten-wireguard loops");
     assert_eq!(first_to_arrive(), "device");
+}
+
+// A veth pair stands for the device.
+#[test]
+fn a_peer_reaches_the_pods_of_a_node_but_not_the_network_behind_it() {
+    let Hosts { node, pod, gateway } = Hosts::new();
+    let peer = Namespace::new();
+    node.connect(DEVICE, &peer);
+    node.sh("ip route add 10.244.2.0/24 dev corten-wg
+        nft 'add table ip t
+            add chain ip t pre { type nat hook prerouting priority -100; }
+            add rule ip t pre ip daddr 10.96.0.5 dnat to 192.0.2.2'");
+    peer.sh("ip address add 10.244.2.6/24 dev corten-wg; ip route add default via 10.244.1.1 dev corten-wg onlink");
+    let to_pod = ["10.244.2.6", "10.244.1.5"];
+    let to_service = ["10.244.2.6", "10.96.0.5"];
+    let reaches_network = || passes(&peer, &gateway, ["10.244.2.6", "192.0.2.2"], to_service);
+    assert!(reaches_network());
+
+    let mut guard = Guard::new("br0".to_owned(), &config("/nonexistent".as_ref()));
+    node.run(|| guard.permit(&BTreeSet::new()))
+        .expect("a table");
+    assert!(!reaches_network());
+    assert!(passes(&peer, &pod, to_pod, to_pod));
 }
 
 #[test]
