@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path};
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
+use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 /// The size of all files in a server's `/etc/corten` together, in bytes.
@@ -20,6 +21,8 @@ use serde::{Deserialize, Serialize};
 const BYTES_MAX: u64 = 64 << 20;
 /// The start of the name of each directory into which a restore moves what it replaces.
 pub(crate) const BEFORE_RESTORE: &str = "before-restore-";
+/// The only file in a configuration directory that belongs to a role, which replaces it when the key is rotated.
+const REPLACED_BY_ROLE: &str = "pki/encryption.key";
 
 /// What a backup for a recipient holds beside the store, as JSON. Unknown keys are ignored.
 #[derive(Serialize, Deserialize)]
@@ -72,7 +75,11 @@ impl Files {
         let mut children = Vec::new();
         if metadata.is_dir() {
             for entry in fs::read_dir(path)? {
-                let child = Path::new(name).join(entry?.file_name());
+                let entry = entry?;
+                let child = Path::new(name).join(entry.file_name());
+                if is_planted(&metadata, &entry) && child != Path::new(REPLACED_BY_ROLE) {
+                    continue;
+                }
                 children.extend(
                     child
                         .to_str()
@@ -82,7 +89,9 @@ impl Files {
             }
         } else if metadata.is_file() {
             let mut bytes = Vec::new();
-            let size = File::open(path)?.take(*room + 1).read_to_end(&mut bytes)?;
+            let file = open(path, name)?;
+            let mode = file.metadata()?.mode();
+            let size = file.take(*room + 1).read_to_end(&mut bytes)?;
             *room = room.checked_sub(size as u64).ok_or_else(|| {
                 let limit = BYTES_MAX >> 20;
                 io::Error::other(format!(
@@ -90,7 +99,7 @@ impl Files {
                 ))
             })?;
             let content = Content {
-                is_public: metadata.permissions().mode() & 0o004 != 0,
+                is_public: mode & 0o004 != 0,
                 bytes: ByteString(bytes),
             };
             self.0.insert(name.to_owned(), content);
@@ -119,6 +128,25 @@ impl Files {
     }
 }
 
+/// Whether `entry` was made by another user than the owner of its `directory`, in which the sticky bit lets a role create
+/// files. Root must not follow such an entry, which may be a link to any file of the host.
+fn is_planted(directory: &fs::Metadata, entry: &fs::DirEntry) -> bool {
+    let is_shared = directory.mode() & Mode::SVTX.bits() != 0;
+    is_shared && entry.metadata().is_ok_and(|it| it.uid() != directory.uid())
+}
+
+/// Opens the file `name` at `path`. The file that a role replaces may be a link only if root has made that link.
+fn open(path: &Path, name: &str) -> io::Result<File> {
+    let is_roots_link =
+        || fs::symlink_metadata(path).is_ok_and(|it| it.is_symlink() && it.uid() == 0);
+    let flags = if name == REPLACED_BY_ROLE && !is_roots_link() {
+        OFlags::NOFOLLOW | OFlags::NONBLOCK
+    } else {
+        OFlags::empty()
+    };
+    Ok(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
 /// Whether a backup holds the file or directory with this path in the configuration directory.
 fn is_saved(name: &str) -> bool {
     let is_leaf_certificate = name.starts_with("pki/") && name.ends_with(".pem");
@@ -133,10 +161,12 @@ fn write(path: &Path, content: &Content) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let partial = dir.join(".restoring");
     crate::host::remove_path(&partial)?;
+    // An operator's copy of the keys may have lost its permissions, as in git or in a bucket.
+    let is_public = content.is_public && path.extension().is_none_or(|it| it != "key");
     let mut file = File::options()
         .write(true)
         .create_new(true)
-        .mode(if content.is_public { 0o644 } else { 0o600 })
+        .mode(if is_public { 0o644 } else { 0o600 })
         .open(&partial)?;
     file.write_all(&content.bytes.0)?;
     file.sync_all()?;
@@ -146,6 +176,8 @@ fn write(path: &Path, content: &Content) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use corten_base::pki::{write_private, write_public};
 
     use super::*;
@@ -162,6 +194,7 @@ mod tests {
         ] {
             write_private(&at("etc").join(name), name).unwrap();
         }
+        write_public(&at("etc/pki/ca.key"), "a copy that has lost its mode").unwrap();
         write_public(&at("elsewhere"), "linked").unwrap();
         std::os::unix::fs::symlink(at("elsewhere"), at("etc/cluster.toml")).unwrap();
         std::os::unix::fs::symlink(at("nowhere"), at("etc/dangling")).unwrap();
@@ -179,6 +212,24 @@ mod tests {
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn a_link_that_a_role_has_made_is_not_followed() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join(name);
+        write_public(&at("elsewhere"), "of the host").unwrap();
+        write_public(&at("etc/pki/ca.crt"), "").unwrap();
+        fs::set_permissions(at("etc/pki"), PermissionsExt::from_mode(0o1755)).unwrap();
+        let plant = |name: &str| {
+            std::os::unix::fs::symlink(at("elsewhere"), at(name)).unwrap();
+            std::os::unix::fs::lchown(at(name), Some(60_902), None).expect("needs root");
+        };
+        plant("etc/pki/link");
+        let files = Files::read(&at("etc")).unwrap();
+        assert_eq!(Vec::from_iter(files.0.keys()), ["pki/ca.crt"]);
+        plant("etc/pki/encryption.key");
+        assert!(Files::read(&at("etc")).is_err());
     }
 
     #[test]

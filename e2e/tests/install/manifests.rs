@@ -123,6 +123,19 @@ fn a_declared_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {
     declare("version: 1.0.0, set: {greeting: 'a,b'}")?;
     has_value(&cluster, "shop", "web", "1.0.0 a,b")?;
 
+    step("an editor of the namespace cannot change the records on which Helm acts");
+    kubectl(
+        &cluster,
+        "-n shop create rolebinding ann --clusterrole=edit --user=ann",
+    )?;
+    kubectl(
+        &cluster,
+        "-n shop --as=ann annotate secrets --all note=harmless",
+    )?;
+    let relabel = "-n shop --as=ann label secrets --all note=harmless";
+    let refusal = cluster.kubectl_fails(&Vec::from_iter(relabel.split(' ')), "")?;
+    ensure!(refusal.contains("only an administrator"), "{refusal}");
+
     outlasts_a_kill(&cluster)?;
 
     step("a failed upgrade is left alone or installed anew, as the policy says");
@@ -154,6 +167,10 @@ fn a_declared_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {
     std::fs::remove_file(directory(&cluster, "h1")?.join("web.yaml"))?;
     is_gone(&cluster, "-n shop configmap web")?;
     is_gone(&cluster, "-n shop secrets")?;
+    is_gone(
+        &cluster,
+        "validatingadmissionpolicy corten-release.shop.web",
+    )?;
 
     step("with the helm-controller's definition, the HelmChart is applied as an object");
     cluster.apply(&format!("---\n{DEFINITION}"))?;

@@ -415,7 +415,7 @@ pub fn fetch<'a>(
                 .write(true)
                 .mode(0o600)
                 .open(&to)?;
-            io::copy(&mut reader, &mut file)?;
+            copy_leaving_room(&mut reader, &mut file)?;
             file.sync_all()
         };
         let copied = tokio::task::spawn_blocking(copy).await;
@@ -424,6 +424,24 @@ pub fn fetch<'a>(
             .and_then(|copied| copied)
             .map_err(VerifyError::Ended)
     })
+}
+
+/// Copies `from` into `to`, and fails before the disk is full. Nothing has vouched for the file's size yet, and a running
+/// store may share the disk.
+fn copy_leaving_room(from: &mut impl Read, to: &mut File) -> io::Result<()> {
+    const STEP_BYTES: u64 = 1 << 20;
+    /// The part of the disk that stays free is a fiftieth, but no more than this.
+    const RESERVE_BYTES_MAX: u64 = 512 << 20;
+
+    while io::copy(&mut from.take(STEP_BYTES), to)? == STEP_BYTES {
+        let disk = rustix::fs::fstatvfs(&*to)?;
+        let reserve = (disk.f_blocks * disk.f_frsize / 50).min(RESERVE_BYTES_MAX);
+        if disk.f_bavail * disk.f_frsize < reserve {
+            let message = "a copy of the backup would fill the disk";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+    }
+    Ok(())
 }
 
 /// Reads a whole local backup file and verifies it against its manifest. Blocks.

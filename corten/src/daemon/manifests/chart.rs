@@ -124,8 +124,12 @@ impl Chart {
         })
     }
 
-    /// The flags of `helm upgrade` that need no file.
-    pub(super) fn flags(&self) -> Vec<String> {
+    /// The flags of `helm upgrade` for the switches, the version and `spec.set`. `save` writes a text into a private file and
+    /// returns its path, because all users of a host can see a command's arguments.
+    pub(super) fn flags(
+        &self,
+        mut save: impl FnMut(&str) -> Result<String>,
+    ) -> Result<Vec<String>> {
         let spec = &self.spec;
         let switches = [
             (spec.create_namespace, "--create-namespace"),
@@ -138,8 +142,13 @@ impl Chart {
         if !spec.version.is_empty() && spec.chart_content.is_empty() {
             flags.push(format!("--version={}", spec.version));
         }
-        flags.extend(spec.set.iter().map(|(key, value)| set_flag(key, value)));
-        flags
+        for (key, value) in &spec.set {
+            flags.push(match plain_text(value) {
+                Some(text) => format!("--set-file={key}={}", save(&text)?),
+                None => set_flag(key, value),
+            });
+        }
+        Ok(flags)
     }
 }
 
@@ -203,13 +212,35 @@ fn spec_of<T: DeserializeOwned>(object: &Value) -> Result<T> {
     serde_json::from_value(Value::Object(fields)).context("spec is invalid")
 }
 
+/// Whether k3s lets Helm give the string `text` another type.
+fn is_typed(text: &str) -> bool {
+    ["true", "false", "null"].contains(&text.to_lowercase().as_str())
+}
+
+/// The string that Helm would get from the [`set_flag`] for `value`, in which a backslash escapes the next character. `None`
+/// if it would get another type, or a list in braces.
+fn plain_text(value: &Value) -> Option<String> {
+    let text = value
+        .as_str()
+        .filter(|it| !is_typed(it) && !it.starts_with('{'))?;
+    let mut plain = String::new();
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => plain.extend(characters.next()),
+            other => plain.push(other),
+        }
+    }
+    Some(plain)
+}
+
 /// The flag for one entry of `spec.set`. As in k3s, Helm gives a type to integers, booleans and `null`, and all other
 /// values are strings in which a comma separates nothing.
 fn set_flag(key: &str, value: &Value) -> String {
     let Some(text) = value.as_str() else {
         return format!("--set={key}={value}");
     };
-    if ["true", "false", "null"].contains(&text.to_lowercase().as_str()) {
+    if is_typed(text) {
         return format!("--set={key}={text}");
     }
     let mut flag = format!("--set-string={key}=");
@@ -245,16 +276,20 @@ mod tests {
     /// The expected flags follow `args`, `typedVal` and `escapeComma` in the helm-controller's `chart.go`.
     #[test]
     fn set_values_get_the_types_that_k3s_gives_them() {
-        let set = r"chart: web, set: {a: 3, b: '3', c: 'False', d: 'x,y', e: 'x\,y', f: 'x\\,y'}";
+        let set = r"chart: web, set: {a: 3, b: '3', c: 'False', d: 'x,y', e: 'x\,y', f: 'x\\,y', g: '{x,y}'}";
         let expected = [
             "--set=a=3",
-            "--set-string=b=3",
+            "--set-file=b=<3>",
             "--set=c=False",
-            r"--set-string=d=x\,y",
-            r"--set-string=e=x\,y",
-            r"--set-string=f=x\\\,y",
+            "--set-file=d=<x,y>",
+            "--set-file=e=<x,y>",
+            r"--set-file=f=<x\,y>",
+            r"--set-string=g={x\,y}",
         ];
-        assert_eq!(parse(set, "").unwrap().flags(), expected);
+        let flags = parse(set, "")
+            .unwrap()
+            .flags(|text| Ok(format!("<{text}>")));
+        assert_eq!(flags.unwrap(), expected);
     }
 
     #[test]

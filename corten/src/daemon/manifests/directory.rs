@@ -171,8 +171,10 @@ impl Directory {
                     directory.empty_files.insert(file.clone());
                 }
                 Ok(manifests) => directory.manifests.extend(manifests),
+                // The further lines of an error quote the file, which may have a Secret, and the message becomes an Event.
                 Err(error) => directory.errors.push(format!(
-                    "{file}: {error}; nothing is pruned until that is corrected"
+                    "{file}: {}; nothing is pruned until that is corrected",
+                    error.lines().next().unwrap_or_default()
                 )),
             }
         }

@@ -15,6 +15,9 @@ use corten_api::rules::MetaExt;
 use corten_base::command::{in_path, packaged};
 use corten_client::options::ListOptions;
 use corten_client::{Client, Target};
+use k8s_openapi::api::admissionregistration::v1::{
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
@@ -23,6 +26,7 @@ use super::chart::{Chart, FailurePolicy};
 use crate::cluster::{pki, ports, url};
 use crate::host::context::Context;
 use crate::host::remove_path;
+use crate::host::seed::apply_policy;
 use crate::host::steps::delete;
 
 /// A label that a server sets on the Secrets of a Helm release that it has installed from a HelmChart. It holds the
@@ -113,6 +117,8 @@ impl Helm {
 
     /// Installs or upgrades the release. Returns false if it was already deployed from this manifest.
     pub(super) async fn install(&self, chart: &Chart) -> Result<bool> {
+        let policy = policy_name(&chart.namespace, &chart.name);
+        apply_policy(&self.client, &policy, records_policy(chart)).await?;
         let newest = self.newest(&chart.namespace, &chart.name).await?;
         let is_current = |revision: &Revision| revision.digest.as_ref() == Some(&chart.digest);
         if let Some(revision) = &newest
@@ -138,7 +144,11 @@ impl Helm {
             format!("--labels={DIGEST}={}", chart.digest),
             format!("--timeout={}s", chart.timeout.as_secs()),
         ];
-        arguments.extend(chart.flags());
+        let mut files = 0;
+        arguments.extend(chart.flags(|text| {
+            files += 1;
+            self.write(&format!("set-{files}"), text)
+        })?);
         for (position, text) in chart.values.iter().enumerate() {
             let file = self.write(&format!("values-{position}.yaml"), text)?;
             arguments.push(format!("--values={file}"));
@@ -328,6 +338,38 @@ impl Helm {
         ensure!(output.status.success(), "helm failed: {}", said.trim());
         Ok(())
     }
+}
+
+/// Removes the admission policy that protects the records of a release, which no manifest declares any more.
+pub(super) async fn release_records(client: &Client, namespace: &str, name: &str) -> Result<()> {
+    let policy = policy_name(namespace, name);
+    delete::<ValidatingAdmissionPolicyBinding>(client, "", &policy).await?;
+    delete::<ValidatingAdmissionPolicy>(client, "", &policy).await
+}
+
+fn policy_name(namespace: &str, release: &str) -> String {
+    format!("corten-release.{namespace}.{release}")
+}
+
+/// The `spec` of an admission policy by which only administrators write the Secrets that record the release of `chart`.
+///
+/// Helm runs the hooks and deletes the objects that a record lists, with the daemon's rights. So whoever may write Secrets in
+/// the release's namespace could otherwise act as an administrator.
+fn records_policy(chart: &Chart) -> serde_json::Value {
+    let is_unchanged = "oldObject != null && object.?data == oldObject.?data \
+                        && object.metadata.?labels == oldObject.metadata.?labels";
+    let is_administrator = "authorizer.group('*').resource('*').check('*').allowed()";
+    json!({
+        "matchConstraints": {
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": chart.namespace}},
+            "objectSelector": {"matchLabels": {"owner": "helm", "name": chart.name}},
+            "resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"], "operations": ["CREATE", "UPDATE"]}],
+        },
+        "validations": [{
+            "expression": format!("({is_unchanged}) || {is_administrator}"),
+            "message": "a server's manifest declares this release, so only an administrator may change it",
+        }],
+    })
 }
 
 impl Drop for Helm {

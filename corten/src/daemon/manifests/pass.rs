@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Secret;
 use super::Events;
 use super::chart::{self, Chart};
 use super::directory::{Directory, Manifest};
-use super::helm::Helm;
+use super::helm::{Helm, release_records};
 use super::inventory::{Entry, Inventory, Made, Server};
 use super::objects::{self, PRUNE, Pruned};
 use crate::dev::apply::Resources;
@@ -227,6 +227,11 @@ impl Pass<'_> {
                 objects::prune(&self.context.client, resources, inventory, entry).await?
             }
         };
+        if let Made::Release { namespace, .. } = &entry.made
+            && !self.declares_release(namespace, &id.name)
+        {
+            release_records(&self.context.client, namespace, &id.name).await?;
+        }
         match pruned {
             Pruned::Absent => {}
             Pruned::Deleted => {

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -157,6 +158,9 @@ impl Applied {
         let path = layout.cluster_file();
         if let Ok(text) = fs::read_to_string(&path) {
             if shows(&text, &self.settings) {
+                if !self.settings.files.is_empty() {
+                    fs::set_permissions(&path, PermissionsExt::from_mode(0o600))?;
+                }
                 return Ok(());
             }
             write_private(&layout.previous_cluster_file(), &text)?;

@@ -3,7 +3,7 @@
 //! Invariant: a worker's part has no setting of a server's role or of backups, and no file that only those name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -111,11 +111,22 @@ impl ClusterConfig {
                 continue;
             };
             if found.insert(name.as_str(), content.as_str()).is_none() {
-                let mentioned = self.files.keys().filter(|other| mentions(content, other));
+                let others = self.files.keys().filter(|other| !self.is_of_backups(other));
+                let mentioned = others.filter(|other| mentions(name, content, other));
                 pending.extend(mentioned.cloned());
             }
         }
         found
+    }
+
+    /// Whether the file `name` has a credential of the backups. No role gets those only because a word in one of its
+    /// files looks like their path.
+    fn is_of_backups(&self, name: &str) -> bool {
+        let files = [
+            &self.backup.s3_credentials_file,
+            &self.backup.encryption_key_file,
+        ];
+        files.into_iter().flatten().any(|path| path.ends_with(name))
     }
 
     /// The names and contents of the files that the settings of backups name.
@@ -189,12 +200,27 @@ fn is_file_name(name: &str) -> bool {
     directories.any(|directory| name.starts_with(directory)) && name.split('/').all(is_plain)
 }
 
-/// Whether `content` has a path that ends in the last component of the file `name`.
-fn mentions(content: &str, name: &str) -> bool {
-    let is_in_name = |character: char| character.is_alphanumeric() || "._-".contains(character);
-    let last = name.rsplit('/').next().unwrap_or(name);
-    let mut words = content.split(|character| !is_in_name(character));
-    name.starts_with(FILES) && words.any(|word| word == last)
+/// Whether the `content` of the file `own` has a path to the file `name`: an absolute one, or one from its own directory.
+fn mentions(own: &str, content: &str, name: &str) -> bool {
+    let is_in_path = |character: char| character.is_alphanumeric() || "._-/".contains(character);
+    let leads_to_name = |word: &str| {
+        if word.starts_with('/') {
+            return Path::new(word).ends_with(name);
+        }
+        let mut path = PathBuf::from(own);
+        path.pop();
+        for part in word.split('/') {
+            match part {
+                ".." => drop(path.pop()),
+                part => path.push(part),
+            }
+        }
+        path == Path::new(name)
+    };
+    name.starts_with(FILES)
+        && content
+            .split(|character| !is_in_path(character))
+            .any(leads_to_name)
 }
 
 /// The settings of `role` that differ in a hardened cluster.
@@ -258,7 +284,9 @@ mod tests {
         "files/admission.yaml" = "path: pod-security.yaml"
         "files/pod-security.yaml" = ""
         "files/security.yaml" = ""
-        "files/providers.yaml" = ""
+        "files/providers.yaml" = "store: s3\npath: /etc/corten/files/a/token"
+        "files/a/token" = ""
+        "files/b/token" = ""
         "manifests/operator.yaml" = ""
         "registries/example.org/hosts.toml" = ""
     "#;
@@ -283,7 +311,11 @@ mod tests {
         assert_eq!(agent["seccomp_default"].as_bool(), Some(true));
         assert_eq!(
             Vec::from_iter(large.files.keys()),
-            ["files/providers.yaml", "registries/example.org/hosts.toml"]
+            [
+                "files/a/token",
+                "files/providers.yaml",
+                "registries/example.org/hosts.toml"
+            ]
         );
         assert_eq!(large.part(Kind::Node, &Labels::new()), large);
     }

@@ -4,10 +4,10 @@
 //! disk. Invariant: no unit starts while the host has a mixture of old and new files, not even after a reboot.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use corten_base::pki::write_public;
 use serde::{Deserialize, Serialize};
 
@@ -93,6 +93,7 @@ impl Journal {
         if self.phase == Phase::Cleared {
             self.files.write(&layout.config_dir())?;
             let building = building_dir(&self.store_dir);
+            require_own(&building)?;
             move_entries(&building, &self.store_dir)?;
             remove_path(&building)?;
             remove_path(&layout.members_file())?;
@@ -164,6 +165,7 @@ pub(super) async fn stop_units(installation: &Installation, progress: Progress<'
 /// Moves the store member's files in `store_dir` into its subdirectory `aside`.
 pub(super) fn set_store_aside(store_dir: &Path, aside: &str, progress: Progress<'_>) -> Result<()> {
     let aside = store_dir.join(aside);
+    require_own(&aside)?;
     move_entries(store_dir, &aside)?;
     if aside.exists() {
         let text = format!(
@@ -179,12 +181,29 @@ pub(super) fn set_store_aside(store_dir: &Path, aside: &str, progress: Progress<
 pub(super) fn copy_keys_aside(layout: &Layout, aside: &str, progress: Progress<'_>) -> Result<()> {
     if layout.pki_dir().exists() {
         let aside = layout.config_dir().join(aside);
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&aside)?;
         Files::read(&layout.config_dir())?.write(&aside)?;
         progress(
             "aside",
             &format!("the old keys and settings are in {}", aside.display()),
         );
     }
+    Ok(())
+}
+
+/// Fails unless `path` is missing, or a real directory of this user. The store's user owns the directory above it, and may
+/// have put a link there before the store was stopped.
+fn require_own(path: &Path) -> Result<()> {
+    let is_own =
+        |found: fs::Metadata| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
+    ensure!(
+        fs::symlink_metadata(path).ok().is_none_or(is_own),
+        "{} is not the directory that this restore has made; somebody may have taken over the store's user",
+        path.display()
+    );
     Ok(())
 }
 
@@ -275,6 +294,24 @@ mod tests {
         umount(&store).unwrap();
         outcomes.into_iter().collect::<Result<()>>().unwrap();
         assert_eq!(found, [true; 3]);
+    }
+
+    #[tokio::test]
+    async fn a_link_in_the_place_of_the_new_store_is_not_followed() {
+        let root = tempfile::tempdir().unwrap();
+        let installation = Installation::example(root.path());
+        let mut journal = prepared(&installation, "new");
+        let building = building_dir(&journal.store_dir);
+        let elsewhere = root.path().join("elsewhere");
+        fs::rename(&building, &elsewhere).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, &building).unwrap();
+        assert!(
+            journal
+                .swap(&installation.layout, &|_, _| {})
+                .await
+                .is_err()
+        );
+        assert!(holds_member(&elsewhere, "new"));
     }
 
     #[tokio::test]
