@@ -26,16 +26,12 @@ use anyhow::{Context, Result, ensure};
 use corten_e2e::Cluster;
 use corten_e2e::image::Recipe;
 use corten_e2e::wait::until;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// The HTTP error codes in the audit log that do not fail a test. Absent objects and conflicts are part of a
 /// controller's normal work.
 const EXPECTED_CODES: [u64; 2] = [404, 409];
-/// The shortest time after which the API server itself answers 504, which it does when a watch cache lags. A quicker
-/// 504 in the audit log means that the client left.
-const SHORTEST_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
 #[test]
 #[ignore = "make e2e SUITE=ecosystem"]
@@ -164,26 +160,25 @@ impl Ecosystem {
             .layout("h1")?
             .data_dir()
             .join("audit/audit.log");
-        let mut failures = BTreeMap::<_, Vec<SignedDuration>>::new();
+        let mut failures = BTreeMap::<_, usize>::new();
         for line in std::fs::read_to_string(log)?.lines() {
             // A line that does not parse is ignored, because the last line of the audit log may be incomplete.
             let event: Value = serde_json::from_str(line).unwrap_or_default();
             let code = event["responseStatus"]["code"].as_u64().unwrap_or_default();
             let user = event["user"]["username"].as_str().unwrap_or_default();
-            let failed = code >= 400 && !EXPECTED_CODES.contains(&code);
-            if !failed || !user.starts_with("system:serviceaccount:") {
-                continue;
-            }
-            let time = |key: &str| event[key].as_str().unwrap_or_default().parse::<Timestamp>();
-            let took = time("stageTimestamp")?.duration_since(time("requestReceivedTimestamp")?);
-            // Do not count a quick 504 as a failure. The audit log records 504 when a client disconnects before the
-            // response, as a pod that is being deleted does.
-            if code != 504 || took >= SHORTEST_TIMEOUT {
+            let message = event["responseStatus"]["message"]
+                .as_str()
+                .unwrap_or_default();
+            // A client that has left, as a pod that is being deleted does, has got no error.
+            let failed = code >= 400
+                && !EXPECTED_CODES.contains(&code)
+                && !message.ends_with("context canceled");
+            if failed && user.starts_with("system:serviceaccount:") {
                 let request = format!(
                     "{code} for {user}: {} {}",
                     event["verb"], event["requestURI"]
                 );
-                failures.entry(request).or_default().push(took);
+                *failures.entry(request).or_default() += 1;
             }
         }
         ensure!(failures.is_empty(), "requests failed: {failures:#?}");

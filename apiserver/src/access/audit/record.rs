@@ -24,8 +24,6 @@ use crate::http::request::RequestInfo;
 /// Beyond this limit, the event is logged without its request and response bodies, and with the annotation
 /// `audit.k8s.io/truncated`.
 const EVENT_BYTES_MAX: usize = 8 << 20;
-/// The HTTP status code that is audited when the client disconnects before the response. Upstream logs the same code.
-const CANCELED: u16 = 504;
 /// The maximum number of characters of an object name or a verb in an audit event. A limit is needed because the name
 /// is recorded before it is validated.
 const NAME_CHARS_MAX: usize = 253;
@@ -330,10 +328,7 @@ impl Record {
                 info.is_resource_request
                     .then(|| object_ref(info, &state.created_name)),
             ),
-            (
-                "responseStatus",
-                state.code.map(|code| json!({"metadata": {}, "code": code})),
-            ),
+            ("responseStatus", state.response_status(stage)),
             ("requestObject", state.request_object.clone()),
             ("responseObject", state.response_object.clone()),
             (
@@ -352,7 +347,6 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        state.code.get_or_insert(CANCELED);
         let stage = if state.panicked {
             Stage::Panic
         } else {
@@ -363,6 +357,28 @@ impl Drop for Record {
 }
 
 impl State {
+    /// The `responseStatus` of the event of `stage`. A request that ends without a response has lost its client, for
+    /// which the codes and messages are those that kube-apiserver logs.
+    fn response_status(&self, stage: Stage) -> Option<Value> {
+        let canceled = |code: u16, message: &str| json!({"metadata": {}, "status": "Failure", "message": message, "code": code});
+        match (self.code, stage) {
+            (Some(code), _) => Some(json!({"metadata": {}, "code": code})),
+            (None, Stage::Panic) => Some(json!({"metadata": {}, "code": 500})),
+            (None, Stage::ResponseComplete) if self.info.is_read_only() => {
+                Some(canceled(500, "context canceled"))
+            }
+            (None, Stage::ResponseComplete) => {
+                let message =
+                    "Timeout: request did not complete within requested timeout - context canceled";
+                let mut status = canceled(504, message);
+                status["reason"] = "Timeout".into();
+                status["details"] = json!({});
+                Some(status)
+            }
+            (None, _) => None,
+        }
+    }
+
     fn trimmed(&self, mut body: Value) -> Option<Value> {
         let trim = |object: &mut Value| {
             if let Some(Value::Object(metadata)) = object.get_mut("metadata") {

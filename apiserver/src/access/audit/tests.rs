@@ -46,6 +46,15 @@ fn events(
     std::iter::from_fn(|| serde_json::from_str(&queue.try_recv().ok()?.json).ok()).collect()
 }
 
+/// The expected status is what kube-apiserver 1.34.3 logs for a client that leaves while etcd does not answer.
+#[test]
+fn a_read_whose_client_leaves_is_logged_as_canceled() {
+    let logged = events(None, "jane", "GET /api/v1/namespaces/n/secrets/s", |_| {});
+    let status =
+        json!({"metadata": {}, "status": "Failure", "message": "context canceled", "code": 500});
+    assert_eq!(logged[0]["responseStatus"], status);
+}
+
 #[test]
 fn a_write_is_logged_even_if_its_client_leaves_before_the_response() {
     let logged = events(
@@ -67,6 +76,7 @@ fn a_write_is_logged_even_if_its_client_leaves_before_the_response() {
             "subresource": "scale"})
     );
     assert_eq!(event["responseStatus"]["code"], 504);
+    assert_eq!(event["responseStatus"]["reason"], "Timeout");
     assert_eq!(
         event["requestReceivedTimestamp"],
         "1970-01-01T00:00:00.000000Z"
