@@ -217,6 +217,8 @@ async fn connect_and_copy(
             }
         }
         data.finish().await;
+        // A client may wait for the end of both streams without closing its own side.
+        error.finish().await;
     };
     if matches!(data, Outgoing::Stream(_)) {
         tokio::join!(inward, outward);
