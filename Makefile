@@ -72,8 +72,8 @@ test: setup-rust ## Those of test-unit, the store, and a few tests of a real clu
 test-system: setup-build ## The other short tests: containers, the kernel's network, labs, real clients and the guides
 	@xtask/test.sh system
 
-test-long: root setup-test ## All tests that the three stages leave out: over two hours. Continues where it stopped
-	@$(ENV); recorded "make test-long" xtask/test.sh long
+test-long: root setup-test ## All tests that the three stages leave out: over two hours. Continues where it stopped; ONLY=regex runs a part
+	@$(ENV); recorded "make test-long$${ONLY:+ ONLY=$${ONLY//|/ or }}" xtask/test.sh long
 
 e2e: export CORTEN_ORACLE_SEED = $(SEED)
 e2e: export CORTEN_ORACLE_COUNT = $(COUNT)

@@ -76,24 +76,73 @@ install_for() {
     esac
 }
 
-# usage: run_long RECORD only|default|all FILTER RUN_FLAGS...; of the tests that match, it runs the ignored ones, the others, or all.
-# It skips the tests that are named in the file RECORD, and adds each one as it passes.
+# Prints a hash of the files that the long tests depend on, which is the same before and after they are committed.
+# No test reads the pages that are left out, and the results go into one of them. Tests do run the guides and runbooks.
+sources_hash() (
+    export GIT_INDEX_FILE="$CORTEN_CACHE/index-$$"
+    trap 'rm -f "$GIT_INDEX_FILE"' EXIT
+    git add --all -- . ':(exclude,glob)*.md' ':(exclude,glob)docs/*.md' ':(exclude)docs/record'
+    git write-tree | cut -c1-12
+)
+
+# usage: record_results RECORD; passes nextest's output on, and adds a row to the file RECORD for each test that ends.
+record_results() {
+    local line is_over="" pattern='^ +(PASS|LEAK|FAIL|TIMEOUT|SIG[A-Z]+) \[ *([0-9]+)[^]]*\] \([^)]*\) (.*)$'
+    while IFS= read -r line; do
+        printf '%s\n' "$line"
+        # The summary repeats the failures, and a test that a signal has cut short has not failed.
+        [[ ! "$line" =~ ^\ +(Summary\ \[|Cancelling\ due\ to) ]] || is_over=yes
+        [[ -z "$is_over" && "$line" =~ $pattern ]] || continue
+        local result=failed
+        [[ "${BASH_REMATCH[1]}" != PASS && "${BASH_REMATCH[1]}" != LEAK ]] || result=passed
+        printf '%s\t%s\t%s\t%s\n' "$(date -u +%F)" "${BASH_REMATCH[2]}" "$result" "${BASH_REMATCH[3]}" >> "$1"
+    done
+}
+
+# usage: unpassed RECORD only|default|all FILTER; prints the matching tests that have not passed according to the file RECORD.
+# It looks at the ignored tests, the others, or all.
+unpassed() {
+    local tests
+    tests="$(nextest list --profile long --message-format oneline --run-ignored "$2" -E "$3")" || exit
+    grep -vxFf <(awk -F '\t' '$3 == "passed" { print $4 }' "$1"; echo) <<< "$tests" || true
+}
+
+# usage: run_long RECORD only|default|all FILTER RUN_FLAGS...; runs the tests that `unpassed` prints, and records their results.
 run_long() {
-    local tests test rest="" status=0
-    mapfile -t tests < <(nextest list --profile long --message-format oneline --run-ignored "$2" -E "$3")
-    [ "${#tests[@]}" -gt 0 ] || { echo "no test matches" >&2; exit 2; }
-    for test in "${tests[@]}"; do
-        grep -qxF "$test" "$1" 2>/dev/null && continue
+    local tests test rest="" status=0 rows
+    tests="$(unpassed "$1" "$2" "($3) & test(/${ONLY:-.}/)")" || exit
+    [ -n "$tests" ] || return 0
+    has_run=yes
+    while read -r -u 3 test; do
         install_for "$test"
         rest+="${rest:+ | }binary_id(=${test% *}) & test(=${test#* })"
-    done
-    [ -n "$rest" ] || return 0
+    done 3<<< "$tests"
     step "running the tests"
-    leaves_nothing nextest run --profile long --run-ignored all --color never -E "$rest" "${@:4}" 2>&1 |
-        tee >(sed -unE 's/^ +PASS \[[^]]*\] \([^)]*\) //p' >> "$1") || status=$?
-    # Failed tests give status 100, and leftovers 1. Any test that passed may have left them, so none counts.
-    if [ "$status" = 1 ] && [ -f "$1" ]; then rm "$1"; fi
+    rows="$(wc -l < "$1")"
+    leaves_nothing nextest run --profile long --run-ignored all --color never -E "$rest" "${@:4}" 2>&1 | record_results "$1" || status=$?
+    # Failed tests give status 100, and leftovers 1. Any test that passed in this run may have left them, so none of those counts.
+    if [ "$status" = 1 ] && [ -f "$1" ]; then sed -i "$((rows + 1)),\$s/\tpassed\t/\tleftovers\t/" "$1"; fi
     return "$status"
+}
+
+# Runs the long tests that have not passed on these sources. The record lies in the checkout, so another machine can continue.
+test_long() {
+    local record=docs/record/long-tests.tsv head
+    head="# Written by \`make test-long\` for the sources $(sources_hash). The columns are the date, the seconds, the result and the test."
+    [ "$(head -n 1 "$record" 2>/dev/null)" = "$head" ] || echo "$head" > "$record"
+    # These have targets for speed that only hold on an idle machine, where their load also runs at full speed.
+    local timed='binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)'
+    run_long "$record" only 'all()' --test-threads 6
+    run_long "$record" all "$timed" --test-threads 1
+    # In `make test-system` these use the host's crun, and only labs use the release's runc.
+    CORTEN_TEST_RUNTIME="$CARGO_TARGET_DIR/debug/runc" run_long "$record" default 'binary(=containers)' --test-threads 6
+    local left
+    left="$(unpassed "$record" only 'all()' && unpassed "$record" all "$timed" && unpassed "$record" default 'binary(=containers)')"
+    if [ -n "$left" ]; then
+        echo "$(wc -l <<< "$left") long tests have yet to pass on these sources."
+    else
+        echo "# All long tests have passed on these sources, at $(git rev-parse --short=8 HEAD)." | tee -a "$record"
+    fi
 }
 
 suite_filter() {
@@ -122,16 +171,10 @@ case "${1:-}" in
     unit | cluster | system)
         . xtask/stages.sh
         run_stages "$@" ;;
-    suite) run_long /dev/null all "$(suite_filter "${2:-}")" --no-capture ;;
-    long)
-        # No test reads these pages, and the result is recorded in one of them. Tests do run the guides and runbooks.
-        paths=(. ':(exclude,glob)*.md' ':(exclude,glob)docs/*.md' ':(exclude)docs/record')
-        sources="$({ git ls-files --stage -- "${paths[@]}" && git diff -- "${paths[@]}"; } | sha256sum | cut -c1-12)"
-        run_long "$CORTEN_CACHE/passed-$sources" only 'all()' --test-threads 6
-        # These have targets for speed that only hold on an idle machine, where their load also runs at full speed.
-        run_long "$CORTEN_CACHE/passed-$sources" all 'binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)' --test-threads 1
-        # In `make test-system` these use the host's crun, and only labs use the release's runc.
-        CORTEN_TEST_RUNTIME="$CARGO_TARGET_DIR/debug/runc" run_long "$CORTEN_CACHE/passed-$sources" default 'binary(=containers)' --test-threads 6
-        echo "All long tests have passed at $(git describe --always --dirty)." ;;
+    suite)
+        has_run=""
+        run_long /dev/null all "$(suite_filter "${2:-}")" --no-capture
+        [ -n "$has_run" ] || { echo "no test matches" >&2; exit 2; } ;;
+    long) test_long ;;
     *) echo "usage: test.sh unit|cluster|system... | long | suite NAME" >&2; exit 2 ;;
 esac

@@ -98,7 +98,7 @@ install_backports() {
 recorded() {
     local record=docs/record/runs.md began=$SECONDS status=0 result=passed commit
     commit="$(git -C "$CORTEN_ROOT" rev-parse --short=8 HEAD)"
-    git -C "$CORTEN_ROOT" diff --quiet HEAD -- . ":(exclude)$record" || commit+=-dirty
+    git -C "$CORTEN_ROOT" diff --quiet HEAD -- . ":(exclude)docs/record" || commit+=-dirty
     "${@:2}" || status=$?
     [ "$status" = 0 ] || result=failed
     # Status 2 is a usage error, and a status above 128 is a signal. Neither says anything about Corten.
