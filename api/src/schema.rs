@@ -1,6 +1,6 @@
 //! The schema of the built-in API types: which fields they have, of which shape, and how their lists and maps merge.
 //!
-//! The facts come from `generated/schema.tsv`, which `xtask codegen` derives from k8s-openapi and upstream's Go
+//! The facts come from `generated/schema.tsv`, which `xtask codegen` derives from upstream's OpenAPI document and Go
 //! modules. The schema does not validate values. `decode` checks their types, and the kinds do the rest. Invariant: the
 //! list of types, and the fields of each type, are read once, on first use, and never change.
 

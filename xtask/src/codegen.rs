@@ -1,6 +1,6 @@
 //! `xtask codegen`: writes `api/src/generated/schema.tsv`, the table of every field of the Kubernetes API.
 //!
-//! The command reads the sources of k8s-openapi (JSON names, types, required fields) and of upstream's Go modules
+//! The command reads upstream's OpenAPI document (JSON names, types, required fields) and its Go sources
 //! (protobuf tags, pointers, and the markers in comments: list types, map keys, merge keys, defaults). Only facts are
 //! written, no descriptions. Invariant: the same sources give the same bytes.
 
@@ -8,7 +8,6 @@ mod go;
 mod join;
 mod openapi;
 mod protobuf;
-mod rust_type;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,10 +16,10 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// The version module of the k8s-openapi crate from which the API types are read.
-const VERSION: &str = "v1_37";
+/// The Go module that has upstream's OpenAPI document, and the document's path in it.
+const OPENAPI: (&str, &str) = ("k8s.io/kubernetes", "api/openapi-spec/swagger.json");
 
-/// The Go module that pins the versions of [`GO_MODULES`]. It builds the kube-apiserver that Corten is compared with.
+/// The Go module that pins the versions of all the others. It builds the kube-apiserver that Corten is compared with.
 const PINNED_BY: &str = "e2e/tools/kube-apiserver";
 const GO_MODULES: [&str; 4] = [
     "k8s.io/api",
@@ -56,20 +55,23 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 fn generate(root: &Path) -> anyhow::Result<String> {
-    let types = openapi::read(&openapi_crate(root)?.join("src").join(VERSION))?;
+    let types = openapi::read(&module_dir(root, OPENAPI.0)?.join(OPENAPI.1))?;
     let mut messages = BTreeMap::new();
     for module in GO_MODULES {
-        let found = json_of(
-            "go",
-            &["mod", "download", "-json", module],
-            &root.join(PINNED_BY),
-        )?;
-        let dir = found["Dir"]
-            .as_str()
-            .context("go names the module's directory")?;
-        messages.extend(protobuf::read(Path::new(dir))?);
+        messages.extend(protobuf::read(&module_dir(root, module)?)?);
     }
     join::table(&types, &messages)
+}
+
+/// Downloads the pinned version of the Go module `module`, and returns its directory.
+fn module_dir(root: &Path, module: &str) -> anyhow::Result<PathBuf> {
+    let found = json_of(
+        "go",
+        &["mod", "download", "-json", module],
+        &root.join(PINNED_BY),
+    )?;
+    let dir = found["Dir"].as_str();
+    Ok(dir.context("go names the module's directory")?.into())
 }
 
 fn json_of(program: &str, arguments: &[&str], dir: &Path) -> anyhow::Result<Value> {
@@ -87,15 +89,6 @@ fn json_of(program: &str, arguments: &[&str], dir: &Path) -> anyhow::Result<Valu
         );
     }
     Ok(serde_json::from_slice(&output.stdout)?)
-}
-
-fn openapi_crate(root: &Path) -> anyhow::Result<PathBuf> {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let metadata = json_of(&cargo, &["metadata", "--format-version", "1"], root)?;
-    let mut packages = metadata["packages"].as_array().into_iter().flatten();
-    let package = packages.find(|package| package["name"] == "k8s-openapi");
-    let dir = package.and_then(|package| Path::new(package["manifest_path"].as_str()?).parent());
-    Ok(dir.context("no package k8s-openapi")?.to_owned())
 }
 
 /// Every file below `dir` whose name ends in `suffix`, in name order.

@@ -1,176 +1,92 @@
-//! Reads the sources of the k8s-openapi crate for the API schema table: definitions, JSON names, types, required fields
-//! and kinds. Invariant: fields are in the order of their JSON names.
+//! Reads upstream's OpenAPI v2 document for the API schema table: definitions, JSON names, types, required fields and
+//! kinds. Invariant: fields are in the order of their JSON names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::Context;
-use syn::{Fields, ImplItem, Item, ItemImpl, ItemStruct};
+use anyhow::{Context, bail};
+use serde_json::Value;
 
-use super::rust_type::RustType;
-
-/// An OpenAPI definition from k8s-openapi: its fields by JSON name, and its kind if it is an API resource.
-#[derive(Debug, Default)]
+/// An OpenAPI definition: its fields by JSON name, and its kind if it is an API resource or a list of them.
+#[derive(Debug)]
 pub(crate) struct Definition {
     pub(crate) fields: BTreeMap<String, Field>,
-    pub(crate) kind: Option<Kind>,
+    /// Written as `GROUP/VERSION/KIND`.
+    pub(crate) kind: Option<String>,
 }
 
-/// A field of an OpenAPI definition: its Rust type, and whether it is required.
+/// A field of an OpenAPI definition.
 #[derive(Debug)]
 pub(crate) struct Field {
-    pub(crate) ty: RustType,
+    pub(crate) shape: Shape,
     pub(crate) required: bool,
 }
 
-/// The group, version, kind and list kind of an API resource, from its `impl Resource` and `impl ListableResource` in
-/// k8s-openapi.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct Kind {
-    pub(crate) group: String,
-    pub(crate) version: String,
-    pub(crate) kind: String,
-    pub list_kind: Option<String>,
+/// The type of a field.
+#[derive(Debug)]
+pub(crate) enum Shape {
+    /// A scalar, by its name in the schema table.
+    Scalar(&'static str),
+    /// Another definition, by its full name.
+    Definition(String),
+    List(Box<Shape>),
+    Map(Box<Shape>),
 }
 
-/// Reads all OpenAPI definitions from the k8s-openapi sources in `dir`, keyed by their full name, such as
-/// `io.k8s.api.apps.v1.Deployment`.
-pub(crate) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, Definition>> {
-    let mut out = BTreeMap::new();
-    for path in super::files(dir, ".rs")? {
-        let text = std::fs::read_to_string(&path)?;
-        let Some(name) = text
-            .strip_prefix("// Generated from definition ")
-            .and_then(|rest| rest.lines().next())
-        else {
-            continue;
-        };
-        let definition = read_definition(&text).with_context(|| path.display().to_string())?;
-        out.insert(name.trim().to_owned(), definition);
+/// Reads all definitions of the document at `path`, keyed by their full name, such as `io.k8s.api.apps.v1.Deployment`.
+pub(crate) fn read(path: &Path) -> anyhow::Result<BTreeMap<String, Definition>> {
+    let json = std::fs::read(path).with_context(|| path.display().to_string())?;
+    let document: Value = serde_json::from_slice(&json)?;
+    let schemas = document["definitions"].as_object();
+    let mut definitions = BTreeMap::new();
+    for (name, schema) in schemas.context("the document has no definitions")? {
+        definitions.insert(
+            name.clone(),
+            definition(schema).with_context(|| name.clone())?,
+        );
     }
-    Ok(out)
+    Ok(definitions)
 }
 
-fn read_definition(text: &str) -> anyhow::Result<Definition> {
-    let file = syn::parse_file(text)?;
-    let mut definition = Definition::default();
-    let names = json_names(text);
-    let required = required(text);
-    for item in &file.items {
-        match item {
-            Item::Struct(item) => definition.fields = fields(item, &names, &required),
-            Item::Impl(item) => read_impl(item, &mut definition),
-            _ => {}
+fn definition(schema: &Value) -> anyhow::Result<Definition> {
+    let mut fields = BTreeMap::new();
+    for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+        let mut required = schema["required"].as_array().into_iter().flatten();
+        let field = Field {
+            shape: shape(property).with_context(|| name.clone())?,
+            required: required.any(|it| it == name),
+        };
+        fields.insert(name.clone(), field);
+    }
+    // The few definitions that every API group has, such as DeleteOptions, are of no single kind.
+    let kind = match schema["x-kubernetes-group-version-kind"]
+        .as_array()
+        .map(Vec::as_slice)
+    {
+        Some([only]) => {
+            let parts =
+                ["group", "version", "kind"].map(|it| only[it].as_str().unwrap_or_default());
+            Some(parts.join("/"))
         }
-    }
-    if definition.kind.is_some() {
-        definition
-            .fields
-            .entry("apiVersion".to_owned())
-            .or_insert_with(text_field);
-        definition
-            .fields
-            .entry("kind".to_owned())
-            .or_insert_with(text_field);
-        // k8s-openapi makes `metadata` mandatory, but the Kubernetes API does not.
-        if let Some(metadata) = definition.fields.get_mut("metadata") {
-            metadata.required = false;
-        }
-    }
-    Ok(definition)
+        _ => None,
+    };
+    Ok(Definition { fields, kind })
 }
 
-fn text_field() -> Field {
-    let ty = RustType {
-        path: vec!["String".to_owned()],
-        arguments: Vec::new(),
-        optional: true,
-    };
-    Field {
-        ty,
-        required: false,
+fn shape(schema: &Value) -> anyhow::Result<Shape> {
+    if let Some(reference) = schema["$ref"].as_str() {
+        let name = reference.trim_start_matches("#/definitions/");
+        return Ok(Shape::Definition(name.to_owned()));
     }
-}
-
-fn fields(
-    item: &ItemStruct,
-    names: &BTreeMap<String, String>,
-    required: &BTreeSet<String>,
-) -> BTreeMap<String, Field> {
-    let Fields::Named(named) = &item.fields else {
-        return BTreeMap::new();
-    };
-    let field = |field: &syn::Field| {
-        let ident = field.ident.as_ref()?.to_string();
-        let ident = ident.trim_start_matches("r#");
-        let name = names
-            .get(ident.trim_end_matches('_'))
-            .or_else(|| names.get(ident))?
-            .clone();
-        let ty = RustType::read(&field.ty)?;
-        let required = required.contains(&name);
-        Some((name, Field { ty, required }))
-    };
-    named.named.iter().filter_map(field).collect()
-}
-
-/// Maps the Rust field names in a k8s-openapi source file to their JSON names, by reading the match arms of its
-/// deserializer.
-fn json_names(text: &str) -> BTreeMap<String, String> {
-    let arm = |line: &str| {
-        let (name, key) = line
-            .trim()
-            .strip_prefix('"')?
-            .split_once("\" => Field::Key_")?;
-        Some((
-            key.trim_end_matches(',').trim_end_matches('_').to_owned(),
-            name.to_owned(),
-        ))
-    };
-    text.lines().filter_map(arm).collect()
-}
-
-/// The field names that the JSON schema in a k8s-openapi source file lists as `required`.
-fn required(text: &str) -> BTreeSet<String> {
-    let Some((_, rest)) = text.split_once("\n            \"required\": [") else {
-        return BTreeSet::new();
-    };
-    let list = rest.split(']').next().unwrap_or_default();
-    list.split(',')
-        .map(|name| name.trim().trim_matches('"').to_owned())
-        .filter(|name| !name.is_empty())
-        .collect()
-}
-
-fn read_impl(item: &ItemImpl, definition: &mut Definition) {
-    let Some((path, _)) = &item.trait_ else {
-        return;
-    };
-    let name = path
-        .segments
-        .last()
-        .map(|segment| segment.ident.to_string())
-        .unwrap_or_default();
-    if name != "Resource" && name != "ListableResource" {
-        return;
-    }
-    let kind = definition.kind.get_or_insert_default();
-    for item in &item.items {
-        let ImplItem::Const(item) = item else {
-            continue;
-        };
-        let syn::Expr::Lit(literal) = &item.expr else {
-            continue;
-        };
-        let syn::Lit::Str(text) = &literal.lit else {
-            continue;
-        };
-        match item.ident.to_string().as_str() {
-            "GROUP" => kind.group = text.value(),
-            "VERSION" => kind.version = text.value(),
-            "KIND" => kind.kind = text.value(),
-            "LIST_KIND" => kind.list_kind = Some(text.value()),
-            _ => {}
-        }
-    }
+    Ok(match (schema["type"].as_str(), schema["format"].as_str()) {
+        (Some("array"), _) => Shape::List(Box::new(shape(&schema["items"])?)),
+        (Some("object"), _) => Shape::Map(Box::new(shape(&schema["additionalProperties"])?)),
+        (Some("boolean"), _) => Shape::Scalar("bool"),
+        (Some("integer"), Some("int32")) => Shape::Scalar("int32"),
+        (Some("integer"), Some("int64")) => Shape::Scalar("int64"),
+        (Some("number"), Some("double")) => Shape::Scalar("double"),
+        (Some("string"), Some("byte")) => Shape::Scalar("bytes"),
+        (Some("string"), None) => Shape::Scalar("string"),
+        other => bail!("unknown type and format {other:?}"),
+    })
 }
