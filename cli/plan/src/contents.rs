@@ -63,6 +63,8 @@ pub(crate) struct Contents {
     pub(crate) now: Timestamp,
     /// An estimate of the bytes of memory that one copy takes.
     pub(crate) memory: u64,
+    /// The bytes of memory that a copy may take, with the record of its changes.
+    pub(crate) memory_limit: u64,
 }
 
 impl Contents {
@@ -89,7 +91,7 @@ impl Contents {
         };
         let listed = listed.map_err(|error| with_advice(error, scope))?;
         let now = live.now();
-        let prepared = prepare::prepare(listed.lists, &listed.coverage, now);
+        let prepared = prepare::prepare(listed.lists, &listed.coverage, now)?;
         let version = version
             .json()
             .context("cannot read the cluster's version")?;
@@ -118,6 +120,7 @@ impl Contents {
             namespace: scope.namespace.clone(),
             now,
             memory: listed.bytes.saturating_mul(MEMORY_PER_BYTE),
+            memory_limit: scope.memory_limit,
         })
     }
 

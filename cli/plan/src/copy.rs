@@ -261,7 +261,7 @@ impl ClusterCopy {
         for event in self.recorder.events_from(timers.seen) {
             timers.seen += 1;
             if let Some(object) = &event.new {
-                timers.longest = timers.longest.max(self.timer_of(object));
+                timers.longest = timers.longest.max(self.timer_of(&object.unparsed()));
             }
         }
         QUIET

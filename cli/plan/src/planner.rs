@@ -1,6 +1,6 @@
 //! Makes plans for one reading of a cluster. This is the entry point of the crate.
 //!
-//! Invariant: the copies that run at once stay within the memory limit together, unless one alone is needed.
+//! Invariant: the copies that run at once start within the memory limit together, unless one alone is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

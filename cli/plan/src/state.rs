@@ -97,6 +97,20 @@ impl Object {
         })
     }
 
+    /// This version without what has been parsed of it, which takes several times the memory of its text.
+    pub(crate) fn unparsed(&self) -> Arc<Self> {
+        Arc::new(Self {
+            id: self.id.clone(),
+            uid: self.uid.clone(),
+            controller: self.controller.clone(),
+            node: self.node.clone(),
+            is_deleting: self.is_deleting,
+            json: self.json.clone(),
+            value: OnceLock::new(),
+            typed: OnceLock::new(),
+        })
+    }
+
     pub(crate) fn value(&self) -> &Value {
         self.value
             .get_or_init(|| Value::parse(&self.json).unwrap_or_default())

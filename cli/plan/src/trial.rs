@@ -130,6 +130,7 @@ async fn try_change(
     let reached = |step: &str| tracing::info!(after = ?began.elapsed(), simulated = ?copy.recorder.elapsed(), "{step}");
     copy.settle().await;
     reached("the baseline has settled");
+    copy.recorder.require_complete()?;
     let diagnosis_before = copy.diagnose().await?;
     reached("the baseline is diagnosed");
     let next_pods_before = if change.writes_any_kind() {
@@ -146,6 +147,11 @@ async fn try_change(
     reached("the change has settled");
     copy.recorder.require_complete()?;
     let events = copy.recorder.events_from(0);
+    tracing::info!(
+        events = events.len(),
+        bytes = events.iter().map(|it| it.object.json.len()).sum::<usize>(),
+        "the record is complete"
+    );
     let is_untouched = events.is_empty() && made.lost_nodes.is_empty();
     let after = copy.recorder.read(State::clone);
     let next_pods_after = match next_pods_before {
@@ -159,6 +165,7 @@ async fn try_change(
     };
     let outcome = Outcome {
         contents: &copy.contents,
+        touched: events.iter().map(|it| it.object.id.clone()).collect(),
         known: rules::known_objects(&before, &events),
         after,
         before,

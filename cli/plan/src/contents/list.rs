@@ -238,7 +238,8 @@ impl<'a> Reader<'a> {
                 let is_narrow = self.is_narrow;
                 return Err(TooLarge { is_narrow }.into());
             }
-            let mut page = reply.json()?;
+            // The other lists go on meanwhile.
+            let mut page = tokio::task::spawn_blocking(move || reply.json()).await??;
             objects.extend(
                 page["items"]
                     .as_array_mut()

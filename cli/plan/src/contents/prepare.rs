@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use corten_api::decode::FieldValidation;
+use anyhow::Result;
+use corten_api::decode::{FieldValidation, STACK_BYTES};
 use corten_api::handle::Descriptor;
 use corten_api::json::{Get, Value, json};
 use corten_api::rules::keys::LABEL_HOSTNAME;
@@ -18,6 +19,7 @@ use corten_apiserver::storage::cache::read_built_in;
 use corten_remote::Address;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node};
+use parking_lot::Mutex;
 
 use super::coverage::Coverage;
 use super::list::{self, List};
@@ -25,6 +27,8 @@ use crate::state::{ABSENT_OWNER_SUFFIX, CORE_GROUP_NAME, DEFINITIONS, Object, gr
 
 /// The stand-in node for a namespace without pods, if the user may not read the nodes.
 const ANY_NODE: &str = "any-node";
+/// The number of objects that a thread prepares at a time.
+const PART_OBJECTS: usize = 250;
 
 /// One object as the copy's store gets it.
 pub(crate) struct Entry {
@@ -42,59 +46,111 @@ pub(super) struct Prepared {
     pub(super) unknown_fields: BTreeSet<String>,
 }
 
-pub(super) fn prepare(mut lists: Vec<List>, coverage: &Coverage, now: Timestamp) -> Prepared {
+/// Some objects of one list, on which one thread works.
+struct Part<'a> {
+    address: &'a Address,
+    /// The place of the first object in its list.
+    start: usize,
+    objects: &'a mut [Value],
+}
+
+/// Prepares the objects on all cores. The entries keep the order of the lists.
+pub(super) fn prepare(
+    mut lists: Vec<List>,
+    coverage: &Coverage,
+    now: Timestamp,
+) -> Result<Prepared> {
     lists.extend(stand_ins(&lists, coverage, now));
     let objects = lists.iter().flat_map(|list| &list.objects);
     let uids: HashSet<String> = objects.map(|it| meta::uid(it).to_owned()).collect();
+    let parts = lists.iter_mut().flat_map(
+        |List {
+             address, objects, ..
+         }| {
+            let address = &*address;
+            let chunks = objects.chunks_mut(PART_OBJECTS).enumerate();
+            chunks.map(move |(number, objects)| Part {
+                address,
+                start: number * PART_OBJECTS,
+                objects,
+            })
+        },
+    );
+    let parts = Mutex::new(parts.enumerate());
+    let next_part = || parts.lock().next();
+    let done = Mutex::new(BTreeMap::new());
+    let work = || {
+        while let Some((number, part)) = next_part() {
+            let prepared = prepare_part(part, &uids, coverage);
+            done.lock().insert(number, prepared);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+            thread.spawn_scoped(scope, work)?;
+        }
+        anyhow::Ok(())
+    })?;
+    let mut all = Prepared::default();
+    for part in done.into_inner().into_values() {
+        all.entries.extend(part.entries);
+        all.node_leases.extend(part.node_leases);
+        all.converters.extend(part.converters);
+        all.unknown_fields.extend(part.unknown_fields);
+    }
+    Ok(all)
+}
+
+/// Takes the objects out of `part`. `uids` are those of all copied objects.
+fn prepare_part(part: Part<'_>, uids: &HashSet<String>, coverage: &Coverage) -> Prepared {
     let mut prepared = Prepared::default();
     // The pods of one controller have the same fields, so only one of them is compared with the schema.
     let mut compared = HashSet::new();
-    for list in lists {
-        let address = list.address;
-        let (plural, group) = address.plural_and_group();
-        let built_in = kinds::registry().type_meta(&address.api_version, &address.kind);
-        let prefix = built_in.map_or(format!("{group}/{plural}"), |it| {
-            it.storage_prefix.to_owned()
-        });
-        for (position, mut object) in list.objects.into_iter().enumerate() {
-            object["apiVersion"] = address.api_version.as_str().into();
-            object["kind"] = address.kind.as_str().into();
-            if address.resource == list::LEASES {
-                prepared
-                    .node_leases
-                    .insert(meta::name(&object).to_owned(), object);
-                continue;
-            }
-            if address.resource == "persistentvolumes" && !has_claim_of(&object, coverage) {
-                continue;
-            }
-            if address.resource == list::DEFINITIONS {
-                let service = &object["spec"]["conversion"]["webhook"]["clientConfig"]["service"];
-                let name = meta::name(&object).to_owned();
-                prepared.converters.insert(name, service.clone());
-            }
-            let revision = meta::resource_version(&object).parse().unwrap_or(1);
-            meta::metadata_mut(&mut object).remove("resourceVersion");
-            mark_absent_owners(&mut object, &uids);
-            adjust(&address.resource, position, &mut object);
-            let owner = meta::controller_of(&object).filter(|_| address.resource == "pods");
-            if let Some(kind) = built_in
-                && owner.is_none_or(|owner| compared.insert(owner.uid))
-            {
-                prepared
-                    .unknown_fields
-                    .extend(normalize(&kind.into(), &mut object));
-            }
-            let key = match meta::namespace(&object) {
-                "" => format!("{ROOT}{prefix}/{}", meta::name(&object)),
-                namespace => format!("{ROOT}{prefix}/{namespace}/{}", meta::name(&object)),
-            };
-            prepared.entries.push(Entry {
-                key,
-                revision,
-                object: Object::new(&object, object.to_vec().into()),
-            });
+    let address = part.address;
+    let (plural, group) = address.plural_and_group();
+    let built_in = kinds::registry().type_meta(&address.api_version, &address.kind);
+    let prefix = built_in.map_or(format!("{group}/{plural}"), |it| {
+        it.storage_prefix.to_owned()
+    });
+    for (position, mut object) in (part.start..).zip(part.objects.iter_mut().map(Value::take)) {
+        object["apiVersion"] = address.api_version.as_str().into();
+        object["kind"] = address.kind.as_str().into();
+        if address.resource == list::LEASES {
+            prepared
+                .node_leases
+                .insert(meta::name(&object).to_owned(), object);
+            continue;
         }
+        if address.resource == "persistentvolumes" && !has_claim_of(&object, coverage) {
+            continue;
+        }
+        if address.resource == list::DEFINITIONS {
+            let service = &object["spec"]["conversion"]["webhook"]["clientConfig"]["service"];
+            let name = meta::name(&object).to_owned();
+            prepared.converters.insert(name, service.clone());
+        }
+        let revision = meta::resource_version(&object).parse().unwrap_or(1);
+        meta::metadata_mut(&mut object).remove("resourceVersion");
+        mark_absent_owners(&mut object, uids);
+        adjust(&address.resource, position, &mut object);
+        let owner = meta::controller_of(&object).filter(|_| address.resource == "pods");
+        if let Some(kind) = built_in
+            && owner.is_none_or(|owner| compared.insert(owner.uid))
+        {
+            prepared
+                .unknown_fields
+                .extend(normalize(&kind.into(), &mut object));
+        }
+        let key = match meta::namespace(&object) {
+            "" => format!("{ROOT}{prefix}/{}", meta::name(&object)),
+            namespace => format!("{ROOT}{prefix}/{namespace}/{}", meta::name(&object)),
+        };
+        prepared.entries.push(Entry {
+            key,
+            revision,
+            object: Object::new(&object, object.to_vec().into()),
+        });
     }
     prepared
 }

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use corten_api::json::{Get, Value};
-use corten_api::meta;
 use corten_api::status::{Reason, Status};
+use corten_api::{meta, observation};
 use corten_apiserver::User;
 use corten_apiserver::access::authn::Peer;
 use corten_apiserver::http::request::{Body, RequestInfo, STREAM_SUBRESOURCES, full};
@@ -250,6 +250,10 @@ impl Front {
         }
         if info.path.trim_end_matches('/') == "/version" {
             return respond::json(&self.contents.version);
+        }
+        // No node of a copy observes anything.
+        if info.api_group == observation::GROUP {
+            return respond::status(&Status::no_such_path());
         }
         if let Some(unanswered) = self.unanswerable(caller, &info) {
             let message = format!("the copy on which the plan is made cannot answer {unanswered}");

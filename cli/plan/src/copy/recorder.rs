@@ -20,6 +20,8 @@ use crate::state::{Object, State};
 
 /// The prefix of the keys of Events, which only tell about changes.
 const EVENTS: &str = "/registry/events/";
+/// The bytes of memory that a copy takes for each byte of JSON in a recorded version, also while the rules read it.
+const MEMORY_PER_BYTE: u64 = 12;
 
 /// The creation, update or removal of one object.
 #[derive(Clone)]
@@ -42,13 +44,33 @@ pub(crate) struct Recorder {
 struct Record {
     state: State,
     by_key: HashMap<String, Arc<Object>>,
+    /// Their versions are apart from those of `state`, so that what is parsed of a current version goes with it.
     events: Vec<Event>,
+    /// The bytes of memory that further events may take.
+    room: u64,
     /// The events that the stand-ins have not taken yet.
     unhandled: Vec<Event>,
     began: Instant,
     last_change: Instant,
-    /// Why the watch has ended, if it has.
+    /// Why changes are missing from `events`, if any are.
     failure: Option<String>,
+}
+
+impl Record {
+    /// Keeps `event` if there is room. Otherwise the record fails, and the copy soon counts as settled.
+    fn keep(&mut self, event: Event) {
+        let bytes = MEMORY_PER_BYTE * event.object.json.len() as u64;
+        self.room = self.room.saturating_sub(bytes);
+        if self.room > 0 {
+            self.last_change = Instant::now();
+            self.events.push(event);
+        } else if self.failure.is_none() {
+            let last = self.state.workload_of(&event.object);
+            self.failure = Some(format!(
+                "they exceed the memory limit, the last being of {last}; raise --memory-limit"
+            ));
+        }
+    }
 }
 
 impl Recorder {
@@ -66,6 +88,7 @@ impl Recorder {
                     .map(|it| (it.key.clone(), Arc::clone(&it.object)))
                     .collect(),
                 events: Vec::new(),
+                room: contents.memory_limit.saturating_sub(contents.memory),
                 unhandled: Vec::new(),
                 began: Instant::now(),
                 last_change: Instant::now(),
@@ -115,10 +138,9 @@ impl Recorder {
             return;
         };
         match &new {
-            Some(new) => record.state.insert(Arc::clone(new)),
+            Some(new) => record.state.insert(new.unparsed()),
             None => drop(record.state.remove(&object.id)),
         }
-        record.last_change = Instant::now();
         let event = Event {
             at: record.began.elapsed(),
             old,
@@ -126,7 +148,7 @@ impl Recorder {
             object,
         };
         record.unhandled.push(event.clone());
-        record.events.push(event);
+        record.keep(event);
         self.changed.notify_waiters();
     }
 

@@ -1,6 +1,6 @@
 //! What the rules of a plan read: the cluster before and after the change, and all that has happened in between.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ pub(crate) struct Outcome<'a> {
     pub(crate) after: State,
     /// The last version of every object that has existed since the change began.
     pub(crate) known: State,
+    /// The objects that have had an event.
+    pub(crate) touched: BTreeSet<ObjectRef>,
     pub(crate) events: Vec<Event>,
     pub(crate) writes: Vec<Write>,
     /// The requests of the change that the copy could not answer, each as a phrase.
@@ -70,8 +72,7 @@ impl Outcome<'_> {
 
     /// Each object that has had an event, once.
     pub(super) fn touched(&self) -> impl Iterator<Item = Touched<'_>> {
-        let ids = BTreeMap::from_iter(self.events.iter().map(|it| (&it.object.id, ())));
-        ids.into_keys().map(|id| Touched {
+        self.touched.iter().map(|id| Touched {
             id,
             before: self.before.get(id),
             after: self.after.get(id),

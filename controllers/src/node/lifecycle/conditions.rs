@@ -36,19 +36,23 @@ pub(super) fn heartbeat(node: &Node) -> Option<Timestamp> {
 
 /// The node with its conditions set to Unknown, or `None` if they already are.
 pub(super) fn unknown(node: &Node, now: Timestamp) -> Option<Node> {
+    // A silent node is reconciled every few seconds, so it is copied only if it changes.
+    let is_unknown =
+        |kind| condition(node, kind).is_some_and(|it| it.status == ConditionStatus::Unknown);
+    if REPORTED.into_iter().all(is_unknown) {
+        return None;
+    }
     let mut changed = node.clone();
     let conditions = changed
         .status
         .get_or_insert_with(NodeStatus::default)
         .conditions
         .get_or_insert_default();
-    let mut any = false;
     for kind in REPORTED {
         let Some(found) = conditions
             .iter_mut()
             .find(|condition| condition.type_ == kind)
         else {
-            any = true;
             conditions.push(NodeCondition {
                 type_: kind.to_owned(),
                 status: ConditionStatus::Unknown.to_string(),
@@ -60,14 +64,13 @@ pub(super) fn unknown(node: &Node, now: Timestamp) -> Option<Node> {
             continue;
         };
         if found.status != ConditionStatus::Unknown {
-            any = true;
             found.status = ConditionStatus::Unknown.to_string();
             found.reason = Some("NodeStatusUnknown".to_owned());
             found.message = Some("Kubelet stopped posting node status.".to_owned());
             found.last_transition_time = Some(Time(now));
         }
     }
-    any.then_some(changed)
+    Some(changed)
 }
 
 /// The pod with its Ready condition false.

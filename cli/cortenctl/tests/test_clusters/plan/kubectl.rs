@@ -271,6 +271,19 @@ fn a_refused_secret_is_told_by_its_fields_and_never_by_their_values() {
 }
 
 #[test]
+fn changes_that_exceed_the_memory_limit_end_the_plan() {
+    let cluster = Cluster::start(&["--with", "nodes=2"]);
+    serve(&cluster, "web", 1, json!({}));
+    let scale = |replicas: &str| {
+        let command = ["kubectl", "scale", "deployment/web", replicas];
+        cluster.run(&[&["plan", "--memory-limit", "8Mi", "--"], &command[..]].concat())
+    };
+
+    scale("--replicas=2").success();
+    super::assert_error(&scale("--replicas=200"), "they exceed the memory limit");
+}
+
+#[test]
 fn an_error_of_kustomize_shows_no_secret() {
     let cluster = Cluster::start(&[]);
     let generator = json!({"name": "login", "literals": ["password=swordfish", "pin"]});
