@@ -4,11 +4,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use corten::cluster::Stack;
 use corten::dev::lab::Shape;
 use corten_e2e::cluster::{Cluster, Network, step};
 use corten_e2e::image::tools;
+use corten_e2e::vm::output;
 use corten_e2e::wait::eventually;
 use serde_json::json;
 
@@ -53,7 +54,10 @@ fn a_running_ipv4_cluster_gains_ipv6() {
 #[ignore = "make e2e SUITE=dual_stack"]
 fn a_cluster_runs_on_hosts_with_only_ipv6() {
     let cluster = lab("ipv6", 3, Stack::Ipv6).run().expect("cluster");
-    check(&cluster, &["-6"]).unwrap_or_else(|error| panic!("{error:#}"));
+    check(&cluster, &["-6"])
+        .and_then(|()| observations(&cluster))
+        .and_then(|()| pool(&cluster))
+        .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
@@ -177,6 +181,49 @@ fn policy(cluster: &Cluster, ipv6: usize) -> Result<()> {
         "exit 28.",
     )?;
     fetch(cluster, "on-h3", &url, "on-h2")
+}
+
+/// Expects the policy of [`policy`] in a cluster with only IPv6.
+fn observations(cluster: &Cluster) -> Result<()> {
+    step("the drops and the failed lookups of pods with IPv6 addresses are observed");
+    let observed = |pod: &str| {
+        let path = format!("/apis/observations.corten.dev/v1/namespaces/default/pods/{pod}");
+        cluster.kubectl(&["get", "--raw", &path])
+    };
+    let client = address(cluster, "on-h1", "podIPs", 0)?;
+    eventually("the drop", || {
+        contains(observed("on-h2"), &format!(r#""client":"{client}""#))
+    })?;
+    eventually("the lookup", || {
+        cluster.shell(
+            "on-h1",
+            "nslookup absent.default.svc.cluster.local. || true",
+        )?;
+        contains(observed("on-h1"), r#""name":"absent"#)
+    })
+}
+
+/// Expects the Service of [`from_outside`] in a cluster with only IPv6.
+fn pool(cluster: &Cluster) -> Result<()> {
+    step("a machine that is no node reaches a load balancer at an IPv6 address from a pool");
+    cluster.kubectl(&["delete", "networkpolicy", "only-h3"])?;
+    let IpAddr::V6(node) = address(cluster, "on-h1", "hostIPs", 0)? else {
+        bail!("the node has no IPv6 address");
+    };
+    let ip = IpAddr::V6((node.to_bits() & !0xff | 0x96).into());
+    let pools = format!("--from-literal=default={ip}");
+    cluster.kubectl(&[
+        "-n",
+        "kube-system",
+        "create",
+        "configmap",
+        "load-balancer-pools",
+        &pools,
+    ])?;
+    eventually("the address answers", || {
+        let mut curl = cluster.lab().beside("curl");
+        contains(output(curl.args(["-fsSm3", &url(ip, 8000)])), "on-h2")
+    })
 }
 
 fn pods(cluster: &Cluster, family: usize) -> Result<()> {

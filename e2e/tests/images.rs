@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corten_base::pki::{Authority, CertRequest, Usage, write_public};
+use corten_e2e::background::Background;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::web;
-use corten_e2e::registry::{Registry, USER};
-use corten_e2e::wait::until;
+use corten_e2e::registry::{PORT, Registry, USER};
+use corten_e2e::vm::output;
+use corten_e2e::wait::{eventually, until};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -16,6 +19,70 @@ const PRIVATE: &str = "private.test";
 fn pulls_use_credentials_and_mirrors_and_verify_digests() {
     let cluster = Cluster::start("images", 1, 1).expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+#[ignore = "make e2e SUITE=images"]
+fn an_image_is_pulled_over_https_through_a_proxy() -> Result<()> {
+    let cluster = Cluster::bare("tlspull", 1)?;
+    let lab = cluster.lab();
+    let dir = cluster.dir();
+    cluster.push(&web("1"), "web:1")?;
+
+    step("socat gives the registry TLS, and tinyproxy asks for a login");
+    let authority = Authority::create("registry-ca")?;
+    let request = CertRequest {
+        common_name: "registry".to_owned(),
+        ips: vec![lab.plan().beside()],
+        usage: Usage::Server,
+        ..CertRequest::default()
+    };
+    let [cert, key] = ["tls.crt", "tls.key"].map(|name| dir.join(name));
+    authority.issue_to_files(&request, &cert, &key)?;
+    let mut socat = lab.beside("socat");
+    let listen = format!(
+        "OPENSSL-LISTEN:5443,fork,verify=0,cert={},key={}",
+        cert.display(),
+        key.display()
+    );
+    socat.args([
+        "-d",
+        "-d",
+        &listen,
+        &format!("TCP:{}:{PORT}", lab.plan().beside()),
+    ]);
+    let socat = Background::spawn(socat, dir.join("socat.log"))?;
+    socat.until_it_says("listening on")?;
+    let settings = dir.join("tinyproxy.conf");
+    std::fs::write(
+        &settings,
+        "Port 3128\nListen 127.0.0.1\nBasicAuth ann secret\n",
+    )?;
+    let mut proxy = lab.on_host("h1", "tinyproxy")?;
+    proxy.arg("-dc").arg(settings);
+    let proxy = Background::spawn(proxy, dir.join("tinyproxy.log"))?;
+    proxy.until_it_says("Accepting connections")?;
+
+    step("the node pulls through a tunnel of the proxy that `init` had");
+    let mut init = cluster.corten_command("h1", &["init", "--no-taint"])?;
+    init.env("HTTPS_PROXY", "http://ann:secret@127.0.0.1:3128")
+        .env("NO_PROXY", "");
+    output(&mut init)?;
+    let server = format!("{}:5443", lab.plan().beside());
+    let own = lab
+        .plan()
+        .host_dir(&lab.plan().hosts[0])
+        .join("registries/secure.test");
+    write_public(&own.join("ca.crt"), authority.cert_pem())?;
+    write_public(
+        &own.join("hosts.toml"),
+        &format!("server = 'https://{server}'\nca = 'ca.crt'\n"),
+    )?;
+    eventually("the pod is created", || {
+        cluster.apply(&pod("pulled", "secure.test/web:1", ""))
+    })?;
+    cluster.ready(&["pulled"], TIMEOUT)?;
+    proxy.until_it_says(&format!("CONNECT {server}")).map(drop)
 }
 
 fn pod(name: &str, image: &str, more: &str) -> String {

@@ -29,6 +29,7 @@ mod ingress;
 mod install;
 mod kubectl;
 mod kubelet;
+mod many_kinds;
 mod messy;
 mod metrics;
 mod nat;
