@@ -46,8 +46,9 @@ fn ship(it: &Ecosystem) -> Result<()> {
     )?;
     it.kubectl("run logs --image=registry.test/victoria-logs:1 --port=9428 --expose -- -storageDataPath=/tmp/logs")?;
     let logs = it.cluster.layout("h1")?.root.join("var/log");
-    it.cluster
-        .apply(&PODS.replace("LOGS", &logs.to_string_lossy()))?;
+    let manifest = PODS.replace("LOGS", &logs.to_string_lossy());
+    // The check of the empty plan runs `kubectl replace`, which really changes the annotation that `apply` leaves.
+    it.cluster.kubectl_with(&["create", "-f", "-"], &manifest)?;
     let count = |filter: &str, lines: u32| {
         let query = format!(
             "kubernetes.pod_labels.team:shop+kubernetes.container_name:app+{filter}+%7C+count()+n"
