@@ -21,8 +21,6 @@ use serde::{Deserialize, Serialize};
 const BYTES_MAX: u64 = 64 << 20;
 /// The start of the name of each directory into which a restore moves what it replaces.
 pub(crate) const BEFORE_RESTORE: &str = "before-restore-";
-/// The only file in a configuration directory that belongs to a role, which replaces it when the key is rotated.
-const REPLACED_BY_ROLE: &str = "pki/encryption.key";
 
 /// What a backup for a recipient holds beside the store, as JSON. Unknown keys are ignored.
 #[derive(Serialize, Deserialize)]
@@ -71,15 +69,16 @@ impl Files {
     /// Adds the regular file at `path` as `name`, and takes its size from `room`. For a directory, returns the names of
     /// the entries to add.
     fn add(&mut self, path: &Path, name: &str, room: &mut u64) -> io::Result<Vec<String>> {
-        let metadata = fs::metadata(path)?;
+        let is_of_role = !name.is_empty() && is_of_role(path)?;
+        let metadata = if is_of_role {
+            fs::symlink_metadata(path)?
+        } else {
+            fs::metadata(path)?
+        };
         let mut children = Vec::new();
-        if metadata.is_dir() {
+        if metadata.is_dir() && !is_of_role {
             for entry in fs::read_dir(path)? {
-                let entry = entry?;
-                let child = Path::new(name).join(entry.file_name());
-                if is_planted(&metadata, &entry) && child != Path::new(REPLACED_BY_ROLE) {
-                    continue;
-                }
+                let child = Path::new(name).join(entry?.file_name());
                 children.extend(
                     child
                         .to_str()
@@ -89,7 +88,7 @@ impl Files {
             }
         } else if metadata.is_file() {
             let mut bytes = Vec::new();
-            let file = open(path, name)?;
+            let file = open(path, is_of_role)?;
             let mode = file.metadata()?.mode();
             let size = file.take(*room + 1).read_to_end(&mut bytes)?;
             *room = room.checked_sub(size as u64).ok_or_else(|| {
@@ -128,23 +127,19 @@ impl Files {
     }
 }
 
-/// Whether `entry` was made by another user than the owner of its `directory`, in which the sticky bit lets a role create
-/// files. Root must not follow such an entry, which may be a link to any file of the host.
-fn is_planted(directory: &fs::Metadata, entry: &fs::DirEntry) -> bool {
+/// Whether `path` belongs to another user than its directory, in which the sticky bit lets a role replace the encryption
+/// key. Root reads such an entry only if it is a regular file, because a link may lead to any file of the host.
+fn is_of_role(path: &Path) -> io::Result<bool> {
+    let directory = fs::metadata(path.parent().unwrap_or(path))?;
     let is_shared = directory.mode() & Mode::SVTX.bits() != 0;
-    is_shared && entry.metadata().is_ok_and(|it| it.uid() != directory.uid())
+    Ok(is_shared && fs::symlink_metadata(path)?.uid() != directory.uid())
 }
 
-/// Opens the file `name` at `path`. The file that a role replaces may be a link only if root has made that link.
-fn open(path: &Path, name: &str) -> io::Result<File> {
-    let is_roots_link =
-        || fs::symlink_metadata(path).is_ok_and(|it| it.is_symlink() && it.uid() == 0);
-    let flags = if name == REPLACED_BY_ROLE && !is_roots_link() {
-        OFlags::NOFOLLOW | OFlags::NONBLOCK
-    } else {
-        OFlags::empty()
-    };
-    Ok(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?.into())
+/// Opens the file at `path`. One that `is_of_role` may have been replaced by a link or a FIFO since it was looked at.
+fn open(path: &Path, is_of_role: bool) -> io::Result<File> {
+    let mut flags = OFlags::CLOEXEC;
+    flags.set(OFlags::NOFOLLOW | OFlags::NONBLOCK, is_of_role);
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
 /// Whether a backup holds the file or directory with this path in the configuration directory.
@@ -215,21 +210,20 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_a_role_has_made_is_not_followed() {
+    fn the_file_of_a_role_is_read_but_its_link_is_not_followed() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
         write_public(&at("elsewhere"), "of the host").unwrap();
         write_public(&at("etc/pki/ca.crt"), "").unwrap();
         fs::set_permissions(at("etc/pki"), PermissionsExt::from_mode(0o1755)).unwrap();
-        let plant = |name: &str| {
-            std::os::unix::fs::symlink(at("elsewhere"), at(name)).unwrap();
+        write_private(&at("etc/pki/encryption.key"), "").unwrap();
+        std::os::unix::fs::symlink(at("elsewhere"), at("etc/pki/link")).unwrap();
+        for name in ["etc/pki/encryption.key", "etc/pki/link"] {
             std::os::unix::fs::lchown(at(name), Some(60_902), None).expect("needs root");
-        };
-        plant("etc/pki/link");
-        let files = Files::read(&at("etc")).unwrap();
-        assert_eq!(Vec::from_iter(files.0.keys()), ["pki/ca.crt"]);
-        plant("etc/pki/encryption.key");
-        assert!(Files::read(&at("etc")).is_err());
+        }
+        let names = |dir: &str| Vec::from_iter(Files::read(&at(dir)).unwrap().0.into_keys());
+        assert_eq!(names("etc"), ["pki/ca.crt", "pki/encryption.key"]);
+        assert_eq!(names("etc/pki"), ["ca.crt", "encryption.key"]);
     }
 
     #[test]
