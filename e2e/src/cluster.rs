@@ -310,6 +310,26 @@ impl Cluster {
                 self.describe_log(&host.name, *role);
             }
         }
+        self.describe_processes();
+    }
+
+    /// Prints the lab's processes and those of runc, with what each waits for. A start of a container that hangs leaves
+    /// nothing in the logs until its time limit, which is longer than that of most tests.
+    fn describe_processes(&self) {
+        let mut ps = std::process::Command::new("ps");
+        let Ok(listed) = ps
+            .args(["-ewwo", "pid,ppid,stat,etimes,wchan:24,args"])
+            .output()
+        else {
+            return;
+        };
+        let own = format!("{}/", self.dir.display());
+        eprintln!("--- processes: PID, parent, state, seconds, what it waits for, command");
+        for line in String::from_utf8_lossy(&listed.stdout).lines() {
+            if line.contains(&own) || line.contains("runc init") {
+                eprintln!("{line}");
+            }
+        }
     }
 
     /// Prints a role's last errors, or the tail of its log if it is not running.
