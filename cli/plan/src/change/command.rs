@@ -87,7 +87,7 @@ impl Command {
             command.split([' ', '\t', '"', '\'']).find_map(|word| {
                 let (name, value) = word.split_once('=').unzip();
                 let program = name.unwrap_or(word).rsplit('/').next().unwrap_or_default();
-                // The words after `--` are those of a container's command.
+                // What follows kubectl's `--` is a container's command, in which `-s` names no server.
                 is_kubectl = (is_kubectl && word != "--") || program == "kubectl";
                 match program {
                     "KUBECONFIG" if value.is_some() => Some("KUBECONFIG="),

@@ -46,7 +46,7 @@ pub(super) struct Prepared {
     pub(super) unknown_fields: BTreeSet<String>,
 }
 
-/// Some objects of one list, on which one thread works.
+/// Consecutive objects of one kind from the live cluster, which one thread turns into entries of the copy's store.
 struct Part<'a> {
     address: &'a Address,
     /// The place of the first object in its list.

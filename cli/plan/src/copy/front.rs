@@ -190,8 +190,9 @@ impl Front {
         Ok(kubeconfig)
     }
 
-    /// Serves each connection. None has a timeout, because a jump of the clock would end it. Instead, the oldest handshake
-    /// gives way to a new one, so that idle connections of other local users cannot take all descriptors.
+    /// Accepts and serves the connections to the copy. They have no timeout, because a jump of the copy's clock would
+    /// fire it. So that idle connections of other local users cannot take all descriptors, the oldest unfinished TLS
+    /// handshake is dropped when there are too many.
     async fn accept(self: Arc<Self>, listener: TcpListener, acceptor: TlsAcceptor) {
         let mut handshakes = VecDeque::<JoinHandle<_>>::new();
         loop {

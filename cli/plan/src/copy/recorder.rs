@@ -44,7 +44,8 @@ pub(crate) struct Recorder {
 struct Record {
     state: State,
     by_key: HashMap<String, Arc<Object>>,
-    /// Their versions are apart from those of `state`, so that what is parsed of a current version goes with it.
+    /// The changes so far. `state` has its own copy of each object, because a parsed object is large, and must be freed
+    /// when the next version replaces it.
     events: Vec<Event>,
     /// The bytes of memory that further events may take.
     room: u64,
