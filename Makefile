@@ -31,11 +31,7 @@ package: setup-build ## Write signed packages and an SBOM into dist/; ARCH="amd6
 	@xtask/package.sh $(if $(filter none,$(KEY)),--unsigned,--key "$(KEY)") $(if $(NEXT_KEY),--next-key "$(NEXT_KEY)")
 
 check: setup-build ## Format, lints, rustdoc, layers and dependencies; never writes
-	@xtask/setup/packages.sh check; xtask/setup/tools.sh cargo-deny cargo-machete
-	@$(ENV); step "format and lints"; cargo fmt --all --check; git ls-files '*.sh' .ci/run | xargs shellcheck; \
-	  cargo deny --locked --log-level error check bans licenses sources; cargo machete; \
-	  cargo clippy --workspace --all-targets --locked -- -D warnings; RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --no-deps --locked; \
-	  cargo run -q --locked -p xtask -- tidy; cargo run -q --locked -p xtask -- deps; times
+	@xtask/check.sh
 
 check-client: setup-rust ## Type-check the client for macOS and Windows
 	@xtask/check-client.sh

@@ -11,6 +11,7 @@ use corten_e2e::wait::{has, until};
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=addresses"]
 fn the_only_server_follows_its_address_and_a_worker_learns_it_from_a_token() -> Result<()> {
     let cluster = Cluster::start("moved", 1, 2)?;
     cluster.push(&tools("1"), "tools:1")?;

@@ -31,6 +31,7 @@ const WRITERS: usize = 6;
 const WATCHERS: usize = 9;
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=apiservers"]
 fn killed_api_servers_cost_no_write_and_no_event() {
     let cluster = Cluster::start("servers", 3, 1).expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));

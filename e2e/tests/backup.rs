@@ -15,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const MEMBERS: [&str; 3] = ["h1", "h2", "h3"];
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=backup"]
 fn objects_survive_a_restore_and_a_lost_quorum() {
     let cluster = Cluster::start("backup", 3, 1).expect("cluster");
     // MinIO may be missing, because the setup script for the test tools installs it only on a machine that has

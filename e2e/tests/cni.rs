@@ -30,6 +30,7 @@ struct Host {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=cni"]
 fn a_provider_installs_itself_and_no_fault_of_a_plugin_leaks() {
     Host::test("cni", |host| {
         plugins_get_what_containerd_gives_them(host)?;
@@ -38,6 +39,7 @@ fn a_provider_installs_itself_and_no_fault_of_a_plugin_leaks() {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=cni"]
 fn nothing_leaks_when_the_agent_is_killed_between_calls_or_the_host_reboots() {
     Host::test("cnikill", faults::of_the_host);
 }

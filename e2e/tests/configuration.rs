@@ -18,6 +18,7 @@ const AUDIT_POLICY: &str =
 const WRONG_SETTING: &str = "roles.apiserver.bind_address=192.0.2.99";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=configuration"]
 fn settings_reach_all_hosts_and_a_wrong_one_is_taken_back() {
     let cluster = Cluster::bare("config", 3).expect("hosts");
     install(&cluster).expect("init and join");

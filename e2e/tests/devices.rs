@@ -22,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const LARGE: &str = "device.capacity[device.driver].memory.isGreaterThan(quantity('2Gi'))";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=devices"]
 fn claimed_devices_reach_their_containers_and_are_released() -> Result<()> {
     let cluster = Cluster::prepare(
         "devices",

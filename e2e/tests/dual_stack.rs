@@ -43,6 +43,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=dual_stack"]
 fn a_running_ipv4_cluster_gains_ipv6() {
     let cluster = lab("dual", 1, Stack::Dual);
     add_ipv6(&cluster)

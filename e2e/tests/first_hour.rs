@@ -66,6 +66,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=first_hour"]
 fn installed_hosts_tell_the_truth_look_like_nodes_and_stop_their_pods_first() {
     let cluster = Cluster::bare("hour", 2).expect("a lab");
     for part in [install, commands, node, proxy_and_seccomp, shutdown] {

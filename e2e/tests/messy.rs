@@ -46,6 +46,7 @@ spec: {nodeName: h1, terminationGracePeriodSeconds: 1, dnsPolicy: Default, conta
 ";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=messy"]
 fn pods_work_beside_firewalls_and_a_dns_server_or_the_node_says_why_not() {
     let cluster = Cluster::prepare(
         "messy",

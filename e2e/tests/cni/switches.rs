@@ -27,6 +27,7 @@ const TRACES: [&str; 10] = [
 ];
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=cni"]
 fn a_part_that_is_switched_off_leaves_nothing_behind() {
     let cluster = Cluster::start("switches", 1, 2).expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));

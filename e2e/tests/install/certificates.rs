@@ -12,6 +12,7 @@ use super::{eventually, kubectl, run_web};
 const LIFETIME: &str = "--certificate-lifetime=60s";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=install"]
 fn a_cluster_outlives_its_first_certificates() {
     let cluster = Cluster::install("renew", 1, 2, &[LIFETIME]).expect("cluster");
     cluster.lab().stop_host("h3", None).expect("stopped");

@@ -17,6 +17,7 @@ const LEGACY: &str = "{apiVersion: v1, kind: Secret, type: kubernetes.io/service
     metadata: {name: legacy, annotations: {kubernetes.io/service-account.name: default}}}";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=install"]
 fn a_rotation_that_is_killed_continues_and_leaves_no_old_key_working() -> Result<()> {
     let cluster = Cluster::install("rotate", 1, 1, &[])?;
     let old = OldKeys::take(&cluster, "h2")?;

@@ -30,6 +30,7 @@ fn a_command_is_taken_back_as_a_whole() -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=undo"]
 fn a_claim_comes_back_while_its_name_is_in_use() -> Result<()> {
     let cluster = start("undopvc")?;
     let shell = Shell::new(&cluster, "shop")?;

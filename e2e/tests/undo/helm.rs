@@ -14,6 +14,7 @@ const STATE: &str = "kubectl get deploy,sts,svc,cm,sa,rolebinding -o json |
 const ROLLED_OUT: &str = "kubectl rollout status deploy/web --timeout=200s; kubectl rollout status sts/db --timeout=200s";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=undo"]
 fn one_undo_takes_back_an_operation_of_helm_4() -> Result<()> {
     run("undoh4", "helm-4")
 }

@@ -39,6 +39,7 @@ const STATE: &str = r#"
     done"#;
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=undo"]
 fn a_deleted_namespace_comes_back_with_the_rows_of_its_database() -> Result<()> {
     let cluster = start("undons")?;
     let shop = Shell::new(&cluster, "shop")?;

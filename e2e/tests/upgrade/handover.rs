@@ -11,6 +11,7 @@ use super::releases::{self, Release};
 use super::{HOSTS, QUICK, contains, install_servers, status, wait_for_status};
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=upgrade"]
 fn a_release_on_one_server_reaches_all_hosts_though_a_copy_is_refused_and_one_is_killed() {
     let cluster = Cluster::bare("upgcopy", 3).expect("hosts");
     hand_over(&cluster).unwrap_or_else(|error| panic!("{error:#}\n{}", status(&cluster)));

@@ -23,15 +23,39 @@ const CONCURRENT: usize = 12;
 /// The environment variable that selects examples by parts of their names, which are separated by commas.
 const SELECTION: &str = "EXAMPLES";
 
+/// The examples of the short test: a common mistake from each part of the path between a manifest and a reachable pod.
+const COMMON: [&str; 12] = [
+    "claim-class",
+    "command-bash",
+    "config-secret-key",
+    "create-quota",
+    "delete-finalizer",
+    "drain-budget",
+    "image-tag",
+    "ingress-port",
+    "pending-cpu",
+    "probe-readiness-port",
+    "restart-exit-code",
+    "service-selector",
+];
+
 #[test]
-fn the_cause_of_each_broken_example_is_named_first_and_its_fix_works() -> Result<()> {
-    run_all("why", &["examples/broken"]).map(drop)
+fn the_cause_of_a_common_mistake_is_named_first_and_its_fix_works() -> Result<()> {
+    let mut examples = Example::all_in(&Path::new(ROOT).join("examples/broken"))?;
+    examples.retain(|example| COMMON.contains(&example.name.as_str()));
+    ensure!(examples.len() == COMMON.len(), "an example is missing");
+    run_all("why", examples).map(drop)
 }
 
 #[test]
 #[ignore = "make e2e SUITE=why"]
 fn every_suggested_command_runs_and_leaves_the_workload_no_worse() -> Result<()> {
-    let has_run = run_all("advice", &["examples/broken", "e2e/tests/why/advice"])?;
+    let mut examples = Vec::new();
+    for directory in ["examples/broken", "e2e/tests/why/advice"] {
+        examples.extend(Example::all_in(&Path::new(ROOT).join(directory))?);
+    }
+    ensure!(examples.len() >= 40, "only {} examples", examples.len());
+    let has_run = run_all("advice", examples)?;
     if std::env::var_os(SELECTION).is_some() {
         return Ok(());
     }
@@ -56,13 +80,8 @@ fn rules_with_commands() -> Result<BTreeSet<String>> {
     Ok(rules)
 }
 
-/// Runs the selected examples of `directories` in the lab `lab`. Returns the rules whose commands they have run.
-fn run_all(lab: &str, directories: &[&str]) -> Result<BTreeSet<String>> {
-    let mut examples = Vec::new();
-    for directory in directories {
-        examples.extend(Example::all_in(&Path::new(ROOT).join(directory))?);
-    }
-    ensure!(examples.len() >= 40, "only {} examples", examples.len());
+/// Runs those of `examples` that [`SELECTION`] selects, in the lab `lab`. Returns the rules whose commands they have run.
+fn run_all(lab: &str, mut examples: Vec<Example>) -> Result<BTreeSet<String>> {
     examples.sort_by(|a, b| a.name.cmp(&b.name));
     let mut lab = lab.to_owned();
     if let Ok(parts) = std::env::var(SELECTION) {

@@ -41,6 +41,7 @@ spec:
 "#;
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=why"]
 fn why_keeps_to_the_users_rights_and_follows_a_lost_node() -> Result<()> {
     let cluster = start("whylimit")?;
     let db = Shell::new(&cluster, "db")?;

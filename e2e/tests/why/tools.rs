@@ -48,6 +48,7 @@ webhooks:
 ";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=why"]
 fn advice_suits_the_tool_that_manages_an_object() -> Result<()> {
     let cluster = start("whytools")?;
     // An object counts as unattended only after a while, so it is created first.
