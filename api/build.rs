@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// The Kubernetes version whose API descriptions are extracted. It must match the version in `xtask/src/codegen.rs`.
+/// The Kubernetes version whose API descriptions are extracted: the newest that k8s-openapi has. Newer fields have none.
 const VERSION: &str = "v1_37";
 
 fn main() {

@@ -29,7 +29,7 @@ install_for() {
     local tools=xtask/setup/tools.sh
     case "$1" in
         *helm_3*) $tools helm-3 ;;
-        *" clients::kubectl_"*) $tools kubectl-1.{35,36} kustomize ;;
+        *" clients::kubectl_"*) $tools kubectl-1.{36,37} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" websockets::"*) $tools kubelet kube-apiserver ;;
         *" flags::access::upstream::"*) $tools etcd-3.6 kube-apiserver ;;
@@ -46,7 +46,7 @@ install_for() {
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko ;;
         *" cri::crictl_"*) $tools crictl kubelet ;;
         *" storage::snapshots::upstreams_"*) $tools snapshot-{controller,manifests} ;;
-        *" pod_lifecycle::"*) $tools kubelet-1.37 pod-printer ;;
+        *" pod_lifecycle::"*) $tools kubelet-1.38 pod-printer ;;
         *" gvisor::"*_a_kubelet) xtask/setup/guest.sh; $tools runsc containerd-shim-runsc-v1 kubelet ;;
         *" gvisor::agent_sandbox::"*) $tools runsc agent-sandbox-{controller,manifests,tests,extension-tests} ;;
         *" gvisor::"*) $tools runsc ;;

@@ -13,6 +13,7 @@ pub use fields::drop_disabled;
 use crate::level::ApiLevel;
 
 const V37: Option<ApiLevel> = Some(ApiLevel::V37);
+const V38: Option<ApiLevel> = Some(ApiLevel::V38);
 /// Marks a feature that is off at every API level, because upstream has it off by default or Corten does not implement
 /// it. See docs/status.md and docs/differences.md.
 const NEVER: Option<ApiLevel> = None;
@@ -88,36 +89,73 @@ features! {
     StrictIPCIDRValidation: V37 [];
     VolumeLimitScaling: V37 ["CSIDriverSpec.preventPodSchedulingIfMissing"];
 
-    AtomicWriteVolumeUserFields: NEVER [
+    AtomicWriteVolumeUserFields: V38 [
         "ConfigMapVolumeSource.defaultUser", "DownwardAPIVolumeSource.defaultUser", "ProjectedVolumeSource.defaultUser",
         "SecretVolumeSource.defaultUser", "ClusterTrustBundleProjection.user", "DownwardAPIVolumeFile.user",
         "KeyToPath.user", "PodCertificateProjection.user", "ServiceAccountTokenProjection.user",
     ];
-    CSIVolumeHealth: NEVER ["CSINode.status", "PersistentVolumeClaimStatus.healthStatus", "PodStatus.volumeHealth"];
+    CELIncludes: V38 [];
+    ContainerStopSignals: V38 ["Lifecycle.stopSignal"];
+    DRAListTypeAttributes: V38 [
+        "DeviceAttribute.bools", "DeviceAttribute.ints", "DeviceAttribute.strings", "DeviceAttribute.versions",
+    ];
+    DRAOptionalNodeOperations: V38 ["ResourceSliceSpec.skipNodeOperations", "DeviceRequestAllocationResult.skipNodeOperations"];
+    // Upstream made these two changes without a gate. `DeviceTaintSelector.all` is refused at lower levels and not
+    // dropped, because dropping `all: false` would leave a selector that taints every device.
+    DRAStrictValidation: V38 [];
+    DeviceTaintSelectorAll: V38 [];
+    EmptyDirVolumeMode: V38 ["EmptyDirVolumeSource.mode"];
+    GRPCContainerProbeTLS: V38 ["GRPCAction.mode"];
+    H2CContainerProbe: V38 ["HTTPGetAction.protocol"];
+    InPlacePodVerticalScalingMemoryBackedVolumes: V38 [];
+    InPlacePodVerticalScalingSchedulerPreemption: V38 ["NodeSpec.podPreemptionPolicy"];
+    PodGroupPreemptionPolicy: V38 ["PodGroupSpec.preemptionPolicy", "PodGroupTemplate.preemptionPolicy"];
+    // Upstream changed these two rules for PodGroups and Workloads without a gate.
+    PodGroupDisruptionModeValidation: V38 [];
+    PodGroupUnboundedPriority: V38 [];
+    PodLevelResourcesFixInitContainerLimits: V38 [];
+    ShardedListAndWatch: V38 [];
+    StatefulSetRecreateStrategy: V38 [];
+    // Upstream made these three rules for pods stricter without a gate.
+    BindingMetadataValidation: V38 [];
+    EphemeralContainerNameValidation: V38 [];
+    PodLevelQuotaConstraints: V38 [];
+    // Upstream made these three changes without a gate.
+    CertificateKindsGeneration: V38 [];
+    PodCertificateRequestMLDSAKeys: V38 [];
+    WorkloadAnnotationValidation: V38 [];
+
+    CSIControllerGetNodeInfo: NEVER ["CSINodeSpec.driverRegistrations"];
+    CSIVolumeHealth: NEVER ["CSINode.status", "PersistentVolumeClaimStatus.healthStatus", "PodStatus.volumeStatuses"];
+    CgroupNamespacesSupport: NEVER [
+        "Container.hostCgroupNamespace", "EphemeralContainer.hostCgroupNamespace", "NodeRuntimeHandlerFeatures.cgroupNamespaces",
+    ];
+    CgroupOptions: NEVER ["SecurityContext.cgroupOptions"];
     CompositePodGroup: NEVER ["PodGroupSpec.parentCompositePodGroupName", "WorkloadSpec.compositePodGroupTemplates"];
-    ContainerStopSignals: NEVER ["Lifecycle.stopSignal"];
+    ConditionalAuthorization: NEVER [
+        "SubjectAccessReviewSpec.authorizationOptions", "SelfSubjectAccessReviewSpec.authorizationOptions",
+        "SubjectAccessReviewStatus.conditionalDecision",
+    ];
     CoordinatedLeaderElection: NEVER ["LeaseSpec.strategy", "LeaseSpec.preferredHolder"];
     DRADerivedAttributes: NEVER ["ExactDeviceRequest.derivedAttributes", "DeviceSubRequest.derivedAttributes"];
     DRADeviceCompatibilityGroups: NEVER ["DeviceCounterConsumption.compatibilityGroups"];
-    DRAListTypeAttributes: NEVER [
-        "DeviceAttribute.bools", "DeviceAttribute.ints", "DeviceAttribute.strings", "DeviceAttribute.versions",
-    ];
-    DRANodeAllocatableResources: NEVER ["Device.nodeAllocatableResources", "PodStatus.nodeAllocatableResourceClaimStatuses"];
-    DRAOptionalNodeOperations: NEVER ["ResourceSliceSpec.skipNodeOperations", "DeviceRequestAllocationResult.skipNodeOperations"];
+    DRAExtendedResourceCapacity: NEVER ["DeviceClassSpec.extendedResourceRequest"];
+    DRANodeAllocatableResources: NEVER ["Device.nodeAllocatableResources", "PodStatus.extraNodeAllocatableResources"];
     DRAPartitionableDevicesType: NEVER ["ResourceSliceSpec.partitionTypeAttribute"];
+    DRASharedConsumableCapacity: NEVER [
+        "Counter.consumptionPolicy", "CounterRequirement.valueFrom", "DeviceRequestAllocationResult.consumedCounters",
+    ];
     DRAWorkloadResourceClaims: NEVER [
         "PodGroupSpec.resourceClaims", "PodGroupTemplate.resourceClaims", "PodGroupStatus.resourceClaimStatuses",
     ];
     DynamicKubeletConfig: NEVER ["NodeSpec.configSource"];
-    EmptyDirVolumeMode: NEVER ["EmptyDirVolumeSource.mode"];
     EvictionRequestAPI: NEVER ["PodSpec.evictionResponders"];
-    GRPCContainerProbeTLS: NEVER ["GRPCAction.mode"];
-    H2CContainerProbe: NEVER ["HTTPGetAction.protocol"];
     ImageVolumeWithDigest: NEVER ["VolumeMountStatus.volumeStatus"];
-    InPlacePodVerticalScalingSchedulerPreemption: NEVER ["NodeSpec.podPreemptionPolicy"];
-    PodGroupPreemptionPolicy: NEVER ["PodGroupSpec.preemptionPolicy", "PodGroupTemplate.preemptionPolicy"];
+    NetworkIsolatedPods: NEVER ["PodSpec.podNetwork"];
+    PodFailurePolicyName: NEVER ["PodFailurePolicyRule.name"];
     TopologyAwareWorkloadScheduling: NEVER ["PodGroupSpec.schedulingConstraints", "PodGroupTemplate.schedulingConstraints"];
     VolumeBindMountOptions: NEVER ["VolumeMount.bindMountOptions"];
+    WorkloadWithDeployment: NEVER ["DeploymentSpec.scheduling"];
     WorkloadWithJob: NEVER ["JobSpec.scheduling"];
 }
 

@@ -36,6 +36,10 @@ pub enum ErrorKind {
     TooLong,
     /// There are too many items.
     TooMany,
+    /// The value is too short.
+    TooShort,
+    /// There are too few items.
+    TooFew,
     /// An internal error occurred during validation.
     Internal,
     /// The value has a wrong type.
@@ -54,6 +58,8 @@ impl ErrorKind {
             ErrorKind::Forbidden => "Forbidden",
             ErrorKind::TooLong => "Too long",
             ErrorKind::TooMany => "Too many",
+            ErrorKind::TooShort => "Too short",
+            ErrorKind::TooFew => "Too few",
             ErrorKind::Internal => "Internal error",
         }
     }
@@ -69,6 +75,8 @@ impl ErrorKind {
             ErrorKind::Forbidden => "FieldValueForbidden",
             ErrorKind::TooLong => "FieldValueTooLong",
             ErrorKind::TooMany => "FieldValueTooMany",
+            ErrorKind::TooShort => "FieldValueTooShort",
+            ErrorKind::TooFew => "FieldValueTooFew",
             ErrorKind::Internal => "InternalError",
             ErrorKind::TypeInvalid => "FieldValueTypeInvalid",
         }
@@ -169,6 +177,20 @@ impl FieldError {
         let unit = if max_items == 1 { "item" } else { "items" };
         let detail = format!("must have at most {max_items} {unit}");
         Self::build(ErrorKind::TooMany, path, Some(Value::from(actual)), detail)
+    }
+
+    /// Creates a `Too short` error: the value has fewer than `min_chars` characters.
+    pub fn too_short(path: &Path<'_>, min_chars: usize) -> Self {
+        let plural = if min_chars == 1 { "" } else { "s" };
+        let detail = format!("must be at least {min_chars} character{plural}");
+        Self::build(ErrorKind::TooShort, path, None, detail)
+    }
+
+    /// Creates a `Too few` error: the list or map has `actual` items, fewer than `min_items`.
+    pub fn too_few(path: &Path<'_>, actual: usize, min_items: usize) -> Self {
+        let unit = if min_items == 1 { "item" } else { "items" };
+        let detail = format!("must have at least {min_items} {unit}");
+        Self::build(ErrorKind::TooFew, path, Some(Value::from(actual)), detail)
     }
 
     /// Creates an `Internal error`: the validation of the field failed for a reason other than its value.
@@ -330,6 +352,18 @@ mod tests {
         assert_eq!(
             aggregate(&errors.into_result().unwrap_err()),
             "<nil>: Internal error: 4 more errors are left out"
+        );
+    }
+
+    #[test]
+    fn declarative_errors_count_at_once_and_are_reported_last() {
+        let mut errors = Errors::new();
+        errors.declarative(|errors| errors.required(&Path::new("a"), ""));
+        assert!(!errors.is_empty());
+        errors.required(&Path::new("b"), "");
+        assert_eq!(
+            aggregate(&errors.finish()),
+            "[b: Required value, a: Required value]"
         );
     }
 }

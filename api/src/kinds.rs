@@ -9,6 +9,7 @@
 pub(crate) mod conditions;
 mod registry;
 mod selectors;
+mod workload_annotations;
 
 pub mod table;
 

@@ -18,27 +18,35 @@ pub enum ApiLevel {
     /// Kubernetes 1.35, the API level of Corten 0.1. That release did not record the cluster's API level in the store.
     V35 = 35,
     /// Kubernetes 1.37, the API level introduced by Corten 0.2.
-    #[default]
     V37 = 37,
+    /// Kubernetes 1.38, the API level introduced by Corten 0.3.
+    #[default]
+    V38 = 38,
 }
 
 impl ApiLevel {
     /// The levels that this release can serve, in ascending order.
-    pub const ALL: [Self; 2] = [Self::V35, Self::V37];
+    pub const ALL: [Self; 3] = [Self::V35, Self::V37, Self::V38];
     /// The API level of a cluster that has no stored level.
     pub const OLDEST: Self = Self::V35;
     /// The newest API level, at which a new cluster starts.
-    pub const LATEST: Self = Self::V37;
+    pub const LATEST: Self = Self::V38;
 
     /// The index of this API level in [`Self::ALL`], for looking it up in arrays that have one value for each level.
     pub fn index(self) -> usize {
         Self::ALL.partition_point(|level| *level < self)
     }
+
+    /// All levels as the text of a message, such as `35, 37 and 38`. `name` gives the text of one level.
+    pub fn list(name: impl Fn(&Self) -> String) -> String {
+        let [older @ .., latest] = Self::ALL.each_ref().map(name);
+        format!("{} and {latest}", older.join(", "))
+    }
 }
 
 /// The error for an API level that this release cannot serve.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this release serves the API levels {oldest} and {latest}, not {0:?}", oldest = ApiLevel::OLDEST, latest = ApiLevel::LATEST)]
+#[error("this release serves the API levels {levels}, not {0:?}", levels = ApiLevel::list(ToString::to_string))]
 pub struct UnknownLevel(String);
 
 impl FromStr for ApiLevel {

@@ -39,7 +39,7 @@ pub const V3_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.
 pub const V3_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
 /// The Kubernetes version that the OpenAPI documents report in `info.version`.
-const API_VERSION: &str = "v1.37.0";
+const API_VERSION: &str = "v1.38.0";
 
 /// The OpenAPI version of a document, v2 or v3. The two differ mostly in layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -232,12 +232,19 @@ impl Type {
     /// Whether an empty list in `field` must be kept instead of being dropped like an absent list.
     ///
     /// This is so for a HorizontalPodAutoscaler's scaling `policies`, which are defaulted only when absent. It is also
-    /// so for an EndpointSlice's `endpoints`, which clients generated before Kubernetes 1.37 require to be present.
+    /// so for lists that were once required, because clients that were generated then fail if they are absent.
+    /// The lists of a device attribute are kept so that validation can refuse an empty one.
     pub(crate) fn keeps_empty(&self, field: &Field) -> bool {
         matches!(
             (self.name, field.name),
             ("io.k8s.api.autoscaling.v2.HPAScalingRules", "policies")
+                | ("io.k8s.api.batch.v1.PodFailurePolicy", "rules")
                 | ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
+                | (
+                    "io.k8s.api.resource.v1.DeviceAttribute",
+                    "bools" | "ints" | "strings" | "versions"
+                )
+                | ("io.k8s.api.storage.v1.CSINodeSpec", "drivers")
         )
     }
 

@@ -7,14 +7,16 @@ use std::fmt;
 mod fields;
 mod labels;
 mod parse;
+mod shard;
 mod structured;
 #[cfg(test)]
 mod tests;
 
 pub use fields::{FieldRequirement, FieldSelector};
 pub use labels::{LabelSelector, Labels, Operator, Requirement};
+pub use shard::ShardSelector;
 
-/// Why a label or field selector cannot be parsed. The message is worded like upstream's.
+/// Why a selector cannot be parsed. The message is worded like upstream's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelectorError(pub(crate) String);
 

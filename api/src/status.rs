@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::meta::GroupResource;
+use crate::meta::{GroupResource, Revision};
 
 mod constructors;
 mod json;
@@ -56,6 +56,8 @@ pub struct Status {
     /// The value of `metadata.continue`. When the continue token of a paginated list has expired, the client can resume
     /// the list with this new token.
     pub continue_token: Option<String>,
+    /// The value of `metadata.resourceVersion`: the revision of the write that a successful request has made.
+    pub revision: Option<Revision>,
 }
 
 impl fmt::Display for Status {
@@ -76,6 +78,7 @@ impl Status {
             message: message.into(),
             details: None,
             continue_token: None,
+            revision: None,
         }
     }
 
@@ -95,7 +98,15 @@ impl Status {
             message: String::new(),
             details: details.map(Box::new),
             continue_token: None,
+            revision: None,
         }
+    }
+
+    /// Sets the `metadata.resourceVersion` of this Status.
+    #[must_use]
+    pub fn with_revision(mut self, revision: Option<Revision>) -> Self {
+        self.revision = revision;
+        self
     }
 
     /// Sets the `details` of this Status.

@@ -248,6 +248,10 @@ pub trait Strategy: Send + Sync {
         self.default(object);
     }
 
+    /// Fills in those defaults of a written object that depend on the API level or on the stored object `old`, which is
+    /// null for a create. Runs before field ownership is computed and before admission, and never on a read.
+    fn default_for_level(&self, _new: &mut Value, _old: &Value, _level: ApiLevel) {}
+
     /// Sets the defaults and drops the values that depend on the API level. Runs for every write, after mutating
     /// admission and before the other hooks that prepare and validate the object.
     ///

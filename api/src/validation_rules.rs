@@ -66,11 +66,18 @@ pub fn check_schema(schema: &Value, path: &Path<'_>, level: ApiLevel) -> Vec<Fie
     compiler.finish(path)
 }
 
-/// Rejects a CEL expression that has a field name in backticks, unless the cluster's API level supports that syntax.
+/// Rejects a CEL expression that has a field name in backticks or calls `includes`, unless the cluster's API level
+/// supports that.
+///
 /// The cluster can still be rolled back to the release of its API level, which could not compile such an expression.
 pub(crate) fn check_syntax_level(source: &str, path: &Path<'_>, errors: &mut Errors) {
     if !Feature::CELEscapedFields.is_on(errors.level()) && corten_cel::has_escaped_field(source) {
         errors.invalid(path, source, "compilation failed: unsupported syntax: '`'");
+    }
+    if !Feature::CELIncludes.is_on(errors.level())
+        && let Some(error) = corten_cel::refuse_method(source, "includes")
+    {
+        errors.invalid(path, source, format!("compilation failed: {error}"));
     }
 }
 

@@ -60,9 +60,9 @@ pub struct Config {
     /// `true`.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub ingress_class: Option<bool>,
-    /// Raises the cluster's API level, the Kubernetes minor version that it behaves as, to 35 or 37. Older Corten
-    /// releases cannot run the cluster afterwards. If unset, a new cluster gets the latest level, and an existing
-    /// cluster keeps its level until an upgrade is finalized.
+    /// Raises the cluster's API level, the Kubernetes minor version that it behaves as, to 35, 37 or 38. Older
+    /// Corten releases cannot run the cluster afterwards. If unset, a new cluster gets the latest level, and an
+    /// existing cluster keeps its level until an upgrade is finalized.
     #[arg(long)]
     pub api_level: Option<ApiLevel>,
     /// Finalizes an upgrade at startup: enables everything that older releases do not support, including the latest API

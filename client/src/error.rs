@@ -126,7 +126,11 @@ impl Error {
 
     /// Whether the server does not know the resource at all, which says nothing about the object.
     pub fn is_unknown_resource(&self) -> bool {
-        matches!(self, Self::NotFound(failure) if failure.message == "the server could not find the requested resource")
+        const MESSAGES: [&str; 2] = [
+            "the server could not find the requested resource",
+            "404 page not found",
+        ];
+        matches!(self, Self::NotFound(failure) if MESSAGES.contains(&failure.message.as_str()))
     }
 
     /// Whether the write failed with 409 Conflict, because the object has changed since it was read or a precondition

@@ -128,11 +128,24 @@ fn min_ready_seconds(set: &StatefulSet) -> i32 {
     set.spec.min_ready_seconds.unwrap_or(0)
 }
 
-/// Whether pods are replaced when the template changes.
-fn is_rolling(set: &StatefulSet) -> bool {
+/// How a StatefulSet replaces its pods when its template changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UpdateStrategy {
+    /// A few pods are replaced at a time.
+    RollingUpdate,
+    /// All old pods are deleted before the first new pod is created.
+    Recreate,
+    /// A pod is replaced only after somebody else has deleted it.
+    OnDelete,
+}
+
+fn update_strategy(set: &StatefulSet) -> UpdateStrategy {
     let strategy = set.spec.update_strategy.as_ref();
-    let kind = strategy.and_then(|strategy| strategy.type_.as_deref());
-    kind.is_none_or(|kind| kind == "RollingUpdate")
+    match strategy.and_then(|strategy| strategy.type_.as_deref()) {
+        None | Some("RollingUpdate") => UpdateStrategy::RollingUpdate,
+        Some("Recreate") => UpdateStrategy::Recreate,
+        Some(_) => UpdateStrategy::OnDelete,
+    }
 }
 
 fn name_of(set: &StatefulSet) -> &str {

@@ -103,7 +103,7 @@ fn an_exec_ends_as_under_the_kubelet() -> Result<()> {
 /// Starts a lab with one Corten node and one kubelet. On each node, a pod `images-NODE` runs and has pulled the images
 /// that the test cases use.
 fn start_lab(name: &str) -> Result<Cluster> {
-    let cluster = Cluster::bare(name, 2)?.run_with_kubelet("kubelet-1.37")?;
+    let cluster = Cluster::bare(name, 2)?.run_with_kubelet("kubelet-1.38")?;
     let mut containers = Vec::new();
     for (index, image) in [IMAGE, OTHER_IMAGE].into_iter().enumerate() {
         let script = include_str!("pod_lifecycle/container.sh");

@@ -154,7 +154,7 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
     wait_for_gauge(cluster, SOAK_STARTED, |value| value > 0)?;
     cluster.corten("h3", &["upgrade", "finalize"])?;
     wait_for_gauge(cluster, SOAK_STARTED, |value| value == 0)?;
-    levels_are(cluster, OLD_LEVEL + 1, 37)?;
+    levels_are(cluster, OLD_LEVEL + 1, 38)?;
     objects.step(cluster)?;
     step(&cluster.corten("h1", &["upgrade", "status"])?);
     let listed = std::fs::read_to_string(cluster.layout("h6")?.servers_file())?;
@@ -252,7 +252,7 @@ fn soak_and_finalize(shell: &Shell<'_>, old: &Release, new: &Release) -> Result<
     levels_are(cluster, OLD_LEVEL, releases::old_api_level())?;
     cluster.corten("h1", &["upgrade", "resume"])?;
     wait_for_status(cluster, "Complete")?;
-    levels_are(cluster, OLD_LEVEL + 1, 37)?;
+    levels_are(cluster, OLD_LEVEL + 1, 38)?;
     contains(
         &cluster.corten_fails("h1", &["upgrade", "rollback"])?,
         "was finalized",

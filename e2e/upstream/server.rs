@@ -30,6 +30,12 @@ use corten_bench::api::servers::UNLIMITED;
 
 use self::differences::Differences;
 
+/// The flags that turn on gang scheduling for upstream. Corten has it on by default.
+const GANGS: [&str; 2] = [
+    "--feature-gates=GenericWorkload=true",
+    "--runtime-config=scheduling.k8s.io/v1beta1=true",
+];
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
 async fn responses_match_kube_apiserver() -> Result<()> {
@@ -77,10 +83,32 @@ async fn api_level_35_matches_kube_apiserver_that_emulates_it() -> Result<()> {
         "--emulated-version=1.35",
         "--feature-gates=MaxUnavailableStatefulSet=true",
     ];
+    let known = [
+        include_str!("known/resources-35.tsv"),
+        include_str!("known/objects-35.tsv"),
+        include_str!("known/scripts-35.tsv"),
+    ];
     with_flags(
         "upstream-logs/35",
         [&["--api-level=35"], &emulating],
-        compare_at_35,
+        async |ours, theirs| compare_at_older_level(ours, theirs, known).await,
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
+async fn api_level_37_matches_kube_apiserver_that_emulates_it() -> Result<()> {
+    let emulating = [&["--emulated-version=1.37"], &GANGS[..]].concat();
+    let known = [
+        include_str!("known/resources.tsv"),
+        include_str!("known/objects-37.tsv"),
+        include_str!("known/scripts-37.tsv"),
+    ];
+    with_flags(
+        "upstream-logs/37",
+        [&["--api-level=37"], &emulating],
+        async |ours, theirs| compare_at_older_level(ours, theirs, known).await,
     )
     .await
 }
@@ -91,12 +119,7 @@ pub(crate) async fn with_servers(
     logs: &str,
     compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
 ) -> Result<()> {
-    // Turn on gang scheduling for upstream, because Corten has it on by default.
-    let gangs = [
-        "--feature-gates=GenericWorkload=true",
-        "--runtime-config=scheduling.k8s.io/v1beta1=true",
-    ];
-    with_flags(logs, [&UNLIMITED, &[UNLIMITED, gangs].concat()], compare).await
+    with_flags(logs, [&UNLIMITED, &[UNLIMITED, GANGS].concat()], compare).await
 }
 
 /// Starts Corten's API server with `flags[0]` and upstream's with `flags[1]`, and runs `compare` on them.
@@ -174,13 +197,16 @@ async fn compare(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
     .collect()
 }
 
-async fn compare_at_35(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
+/// `known` has the tables of the known differences at that level: of resources, of objects, and of scripts.
+async fn compare_at_older_level(
+    ours: &ControlPlane,
+    theirs: &ControlPlane,
+    known: [&'static str; 3],
+) -> Result<()> {
     let [ours, theirs] = prepare(ours, theirs).await?;
-    let of_resources = Differences::read(include_str!("known/resources-35.tsv"));
-    let of_objects =
-        Differences::read(include_str!("known/objects-35.tsv")).allowing(objects::KNOWN);
-    let of_scripts =
-        Differences::read(include_str!("known/scripts-35.tsv")).allowing(scripts::KNOWN);
+    let [of_resources, of_objects, of_scripts] = known.map(Differences::read);
+    let of_objects = of_objects.allowing(objects::KNOWN);
+    let of_scripts = of_scripts.allowing(scripts::KNOWN);
     [
         resources::compare(&ours, &theirs, of_resources).await,
         objects::compare_responses(&objects::cases()?, [&ours, &theirs], of_objects).await,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_api::rules;
-use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING, SCHEDULER_EVALUATION_COMPLETED};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, Caches, MetaCache};
 use corten_client::events::{EventKind, Recorder};
@@ -148,7 +148,7 @@ fn status_patch(pod: &Pod, status: &PodStatus) -> Result<Value, serde_json::Erro
         if status.conditions.is_none() {
             remove_earlier_run(fields);
         }
-        remove_transient_conditions(fields);
+        remove_transient_conditions(pod, fields);
     }
     Ok(json!({"metadata": {"uid": pod.metadata.uid}, "status": wanted}))
 }
@@ -192,13 +192,20 @@ fn clear_condition_texts(status: &mut serde_json::Map<String, Value>) {
 
 /// Adds directives to a status patch that delete the resize conditions that no longer apply. They are always added,
 /// because the cached pod may predate the agent's last write.
-fn remove_transient_conditions(status: &mut serde_json::Map<String, Value>) {
+///
+/// The scheduler's verdict on a deferred resize of `pod` is deleted too. If the resize is still deferred, that makes
+/// the scheduler look at it again.
+fn remove_transient_conditions(pod: &Pod, status: &mut serde_json::Map<String, Value>) {
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     let Some(conditions) = conditions else { return };
     for name in TRANSIENT_CONDITIONS {
         if !conditions.iter().any(|condition| condition["type"] == name) {
             conditions.push(json!({"$patch": "delete", "type": name}));
         }
+    }
+    let has = |type_: &str| rules::pod::condition(pod, type_).is_some();
+    if has(RESIZE_PENDING) || has(SCHEDULER_EVALUATION_COMPLETED) {
+        conditions.push(json!({"$patch": "delete", "type": SCHEDULER_EVALUATION_COMPLETED}));
     }
 }
 
@@ -420,6 +427,18 @@ mod tests {
     use corten_api::rules::ConditionStatus;
 
     use super::*;
+
+    #[test]
+    fn the_status_patch_of_a_pod_with_a_pending_resize_removes_the_schedulers_verdict() {
+        let pending = json!({"type": RESIZE_PENDING, "status": ConditionStatus::True});
+        let pod: Pod =
+            serde_json::from_value(json!({"status": {"conditions": [pending]}})).expect("a pod");
+        let patch = status_patch(&pod, pod.status.as_ref().expect("a status")).expect("a patch");
+        assert_eq!(
+            patch["status"]["conditions"][2],
+            json!({"$patch": "delete", "type": SCHEDULER_EVALUATION_COMPLETED})
+        );
+    }
 
     #[test]
     fn status_patches_clear_outdated_fields() {

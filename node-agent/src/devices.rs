@@ -18,7 +18,10 @@ use std::sync::{Arc, OnceLock};
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::devices::extended::{self, is_device_resource};
-use corten_api::rules::devices::{PodClaim, allocation, is_reserved_for, refers_to, results};
+use corten_api::rules::devices::{
+    PodClaim, SKIP_ALL, SKIP_PREPARE, SKIP_UNPREPARE, allocation, is_reserved_for, refers_to,
+    results,
+};
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -67,6 +70,18 @@ struct Checkpoint {
     /// The UIDs of the pods that use the claim.
     pods: BTreeSet<String>,
     prepared: Option<ThisBoot<Vec<Device>>>,
+    #[serde(default)]
+    skipped: Skipped,
+}
+
+/// The calls to a DRA driver that a claim's allocation lets the node skip (`skipNodeOperations`), from the fewest to the
+/// most. Validation allows skipping the call to prepare only together with the call to unprepare.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Skipped {
+    #[default]
+    Nothing,
+    Unprepare,
+    Both,
 }
 
 /// A device that a DRA driver has prepared for a ResourceClaim. The claim, driver, pool and device names are empty if
@@ -281,7 +296,10 @@ impl Devices {
         let _serialized = self.drivers.lock(&new.driver).await;
         // Require the driver's connection before writing the checkpoint, because a pod whose driver never ran must
         // remain deletable.
-        let connection = self.drivers.connection(&new.driver)?;
+        let connection = match new.skipped {
+            Skipped::Both => None,
+            Skipped::Nothing | Skipped::Unprepare => Some(self.drivers.connection(&new.driver)?),
+        };
         let path = self.dir.join(format!("{}_{}.json", new.uid, new.driver));
         // Wait while an earlier claim still holds one of the devices. The API frees a device as soon as its pod has
         // ended or was force-deleted, which may be before the device is unprepared.
@@ -295,6 +313,9 @@ impl Devices {
         if let Some(devices) = held.prepared.take().and_then(ThisBoot::valid) {
             return Ok(devices);
         }
+        let Some(connection) = connection else {
+            return Ok(Vec::new());
+        };
         let devices = connection.prepare(&held).await?;
         held.prepared = Some(ThisBoot::new(devices.clone()));
         save(&path, &held).await.map(|()| devices)
@@ -312,26 +333,35 @@ impl Devices {
         if held.prepared.take().is_some() {
             save(path, &held).await?;
         }
-        self.drivers.connection(driver)?.unprepare(&held).await?;
+        if held.skipped == Skipped::Nothing {
+            self.drivers.connection(driver)?.unprepare(&held).await?;
+        }
         std::fs::remove_file(path).map_err(SetupError::from)
     }
 }
 
 impl Checkpoint {
-    /// Creates one new checkpoint for each driver in the claim's allocation.
+    /// Creates one new checkpoint for each driver in the claim's allocation. A call to a driver is skipped only if all
+    /// of that driver's devices in the claim allow it.
     fn all_of(claim: &ResourceClaim) -> Vec<Checkpoint> {
-        let mut by_driver: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut by_driver: BTreeMap<&str, (Vec<String>, Skipped)> = BTreeMap::new();
         for result in allocation(claim).map(results).unwrap_or_default() {
             let share = result
                 .share_id
                 .as_ref()
                 .map_or_else(String::new, |id| format!("/{id}"));
-            by_driver.entry(&result.driver).or_default().extend(
+            let (allocated, skipped) = by_driver
+                .entry(&result.driver)
+                .or_insert((Vec::new(), Skipped::Both));
+            let operations = result.skip_node_operations.as_deref().unwrap_or_default();
+            *skipped = Skipped::of(operations).min(*skipped);
+            allocated.extend(
                 (result.admin_access != Some(true))
                     .then(|| format!("{}/{}{share}", result.pool, result.device)),
             );
         }
-        let each = by_driver.into_iter().map(|(driver, allocated)| Checkpoint {
+        let parts = by_driver.into_iter();
+        let each = parts.map(|(driver, (allocated, skipped))| Checkpoint {
             driver: driver.to_owned(),
             namespace: claim.metadata.namespace().to_owned(),
             name: claim.metadata.name().to_owned(),
@@ -339,6 +369,7 @@ impl Checkpoint {
             allocated,
             pods: BTreeSet::new(),
             prepared: None,
+            skipped,
         });
         each.collect()
     }
@@ -371,6 +402,21 @@ impl Checkpoint {
                     .iter()
                     .any(|device| new.allocated.contains(device))
             }
+    }
+}
+
+impl Skipped {
+    /// Reads the `skipNodeOperations` of one allocated device.
+    fn of(operations: &[String]) -> Self {
+        let skips = |call: &str| {
+            let mut names = operations.iter();
+            names.any(|name| name == call || name == SKIP_ALL)
+        };
+        match (skips(SKIP_PREPARE), skips(SKIP_UNPREPARE)) {
+            (true, true) => Self::Both,
+            (false, true) => Self::Unprepare,
+            (_, false) => Self::Nothing,
+        }
     }
 }
 
@@ -488,5 +534,29 @@ mod tests {
         std::fs::remove_file(&path).expect("removed");
         assert_eq!(prepared.claimed(&container).expect("devices").len(), 2);
         assert!(PreparedDevices::of(dir.path()).claimed(&container).is_err());
+    }
+
+    #[test]
+    fn a_call_is_skipped_only_if_all_devices_of_the_driver_allow_it() {
+        let results = [
+            ("a.io", vec!["*"]),
+            ("a.io", vec![SKIP_PREPARE, SKIP_UNPREPARE]),
+            ("b.io", vec!["*"]),
+            ("b.io", vec![SKIP_UNPREPARE]),
+            ("c.io", vec!["*"]),
+            ("c.io", vec![]),
+        ]
+        .map(|(driver, skipped)| {
+            serde_json::json!({"request": "r", "driver": driver, "pool": "p", "device": "d", "skipNodeOperations": skipped})
+        });
+        let claim: ResourceClaim = serde_json::from_value(serde_json::json!({
+            "metadata": {}, "spec": {}, "status": {"allocation": {"devices": {"results": results}}},
+        }))
+        .expect("a claim");
+        let skipped = Vec::from_iter(Checkpoint::all_of(&claim).iter().map(|part| part.skipped));
+        assert_eq!(
+            skipped,
+            [Skipped::Both, Skipped::Unprepare, Skipped::Nothing]
+        );
     }
 }

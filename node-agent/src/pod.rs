@@ -13,6 +13,7 @@ pub mod backoff;
 pub mod container;
 pub mod probing;
 pub mod resize;
+pub mod stop_signal;
 
 pub mod machine;
 mod rebuild;

@@ -1,6 +1,7 @@
 //! Executes probes and lifecycle hooks: exec, HTTP, TCP, gRPC and sleep. The pod state machine interprets the results.
 
 mod counts;
+mod executor;
 mod grpc;
 mod http;
 
@@ -25,6 +26,8 @@ pub use counts::ProbeCounts;
 ///
 /// Beyond this limit, the output is cut off in the pod's event.
 const OUTPUT_MAX: usize = 2048;
+/// The version in the `User-Agent` header of probes and hooks, as in `kube-probe/1.38`.
+const KUBERNETES_VERSION: &str = "1.38";
 
 /// Why a probe or hook did not succeed. The text is for the pod's event.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +65,7 @@ pub struct Target<'a> {
 pub async fn status(address: std::net::SocketAddr, path: &str, timeout: Duration) -> Option<u16> {
     let request = http::Request {
         https: false,
+        h2c: false,
         host: address.ip().to_string(),
         port: address.port(),
         path: path.to_owned(),
@@ -99,7 +103,11 @@ pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>,
             let port = u16::try_from(action.port)
                 .map_err(|_| NotRun("the port is out of range".to_owned()))?;
             let service = action.service.as_deref().unwrap_or("");
-            return grpc::health(&host, port, service)
+            let mode = match action.mode.as_deref() {
+                Some("TLS") => grpc::Mode::Tls,
+                _ => grpc::Mode::Plaintext,
+            };
+            return grpc::health(&host, port, service, mode)
                 .await
                 .map(|()| None)
                 .map_err(Failed);
@@ -191,6 +199,15 @@ fn host_of(target: &Target<'_>, named: Option<&str>) -> Result<String, ProbeErro
     }
 }
 
+/// Joins a host and a port as in a URL, where an IPv6 address has brackets.
+fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
 /// Resolves the port of a probe or hook, which is given as a number or as the name of a container port.
 fn port_of(target: &Target<'_>, port: &IntOrString) -> Result<u16, ProbeError> {
     let number = match port {
@@ -215,6 +232,7 @@ fn http_request(
 ) -> Result<http::Request, ProbeError> {
     Ok(http::Request {
         https: get.scheme.as_deref() == Some("HTTPS"),
+        h2c: false,
         host: host_of(target, get.host.as_deref())?,
         port: port_of(target, &get.port)?,
         path: get
@@ -269,7 +287,9 @@ async fn http_probe(
     get: &HTTPGetAction,
     timeout: Duration,
 ) -> Result<Option<String>, ProbeError> {
-    let request = http_request(target, get, "kube-probe")?;
+    let mut request = http_request(target, get, "kube-probe")?;
+    // Only probes have a choice of protocol. The kubelet ignores the field in a hook (`pkg/kubelet/lifecycle/handlers.go`).
+    request.h2c = !request.https && get.protocol.as_deref() == Some("HTTP2");
     let response = http_within(timeout, &request, http::get(&request)).await?;
     match response.status {
         200..300 => Ok(None),

@@ -13,7 +13,7 @@ mod atomic;
 pub mod certificates;
 mod content;
 pub mod csi;
-mod empty_dir;
+pub(crate) mod empty_dir;
 pub(crate) mod groups;
 pub(crate) mod host_path;
 pub mod nfs;
@@ -498,10 +498,11 @@ impl Access {
         group: None,
     };
 
-    /// The permissions of an `emptyDir` volume. It is world-writable, as upstream (`pkg/volume/emptydir/empty_dir.go`).
-    /// With `fsGroup`, new files inherit that group.
-    fn of_empty_dir(group: Option<u32>) -> Self {
-        let mode = if group.is_some() { 0o2777 } else { 0o777 };
+    /// The permissions of an `emptyDir` volume. Without a `mode` it is world-writable, as upstream
+    /// (`pkg/volume/emptydir/empty_dir.go`). With `fsGroup`, that group gets full access and new files inherit it.
+    fn of_empty_dir(mode: Option<i32>, group: Option<u32>) -> Self {
+        let mode = mode.map_or(0o777, |mode| mode.cast_unsigned() & 0o1777);
+        let mode = if group.is_some() { mode | 0o2770 } else { mode };
         Self { mode, group }
     }
 }
@@ -544,17 +545,22 @@ fn ensure_mounted(
     if let Some(option) = option {
         options.push_str(&format!(",{option}"));
     }
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    let mount_with = |options: &str| mount_options::mount(kind, dir, kind, flags, options);
-    // A tmpfs is mounted with `noswap` if possible, which Linux supports since 6.4. The agent writes the files of
-    // Secrets, so the pod's cgroup does not keep them out of swap.
-    if kind == "tmpfs" && mount_with(&format!("{options},noswap")).is_ok() {
-        return Ok(());
-    }
-    mount_with(&options).map_err(SetupError::host(format!(
+    mount(dir, kind, MsFlags::empty(), &options).map_err(SetupError::host(format!(
         "cannot mount {kind} ({options}) at {}",
         dir.display()
     )))
+}
+
+/// Mounts a file system without a device at `dir`, or changes its options if `flags` has `MS_REMOUNT`.
+fn mount(dir: &Path, kind: &str, flags: MsFlags, options: &str) -> std::io::Result<()> {
+    let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let mount_with = |options: &str| mount_options::mount(kind, dir, kind, flags, options);
+    // A tmpfs is mounted with `noswap` if possible, which Linux supports since 6.4. The agent writes the files of
+    // Secrets, so the pod's cgroup does not keep them out of swap. A remount must repeat the option.
+    if kind == "tmpfs" && mount_with(&format!("{options},noswap")).is_ok() {
+        return Ok(());
+    }
+    mount_with(options)
 }
 
 #[cfg(test)]

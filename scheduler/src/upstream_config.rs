@@ -33,6 +33,7 @@ use crate::queue::Backoff;
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
+const PLACEMENTS: &str = "percentageOfPlacementsToScore";
 
 /// How the scheduler schedules: what a `KubeSchedulerConfiguration` says, with defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,6 +69,7 @@ struct File {
     _kind: String,
     profiles: Vec<Value>,
     percentage_of_nodes_to_score: i32,
+    percentage_of_placements_to_score: Option<i32>,
     pod_initial_backoff_seconds: Option<i64>,
     pod_max_backoff_seconds: Option<i64>,
     extenders: Vec<Value>,
@@ -84,6 +86,7 @@ struct File {
 struct FileProfile {
     scheduler_name: Option<String>,
     percentage_of_nodes_to_score: Option<i32>,
+    percentage_of_placements_to_score: Option<i32>,
     plugins: PluginSets,
     plugin_config: Vec<PluginConfig>,
 }
@@ -151,6 +154,14 @@ impl Problems {
             .forbidden(path, format!("Corten does not support {what}"));
     }
 
+    /// Refuses a `percentage` of placements to score, as kube-scheduler does with its default feature gates.
+    fn forbid_placements(&mut self, path: &Path<'_>, percentage: Option<i32>) {
+        if percentage.is_some() {
+            let detail = "needs topology-aware scheduling of PodGroups, which Corten does not have";
+            self.invalid.forbidden(path, detail);
+        }
+    }
+
     fn warn(&mut self, path: &Path<'_>, message: impl Display) {
         self.warnings.push(format!("{path}: {message}"));
     }
@@ -208,6 +219,8 @@ impl Problems {
 fn profiles(file: &File, problems: &mut Problems) -> BTreeMap<String, Arc<Profile>> {
     let path = Path::new("percentageOfNodesToScore");
     let shared_percentage = problems.within(&path, file.percentage_of_nodes_to_score, 0..=100);
+    let path = Path::new(PLACEMENTS);
+    problems.forbid_placements(&path, file.percentage_of_placements_to_score);
     let list = Path::new("profiles");
     let mut listed: Vec<FileProfile> = Vec::new();
     for (index, profile) in file.profiles.iter().enumerate() {
@@ -229,6 +242,8 @@ fn profiles(file: &File, problems: &mut Problems) -> BTreeMap<String, Arc<Profil
         });
         profile.percentage_of_nodes_to_score =
             u8::try_from(percentage.unwrap_or(shared_percentage)).expect("it is at most 100");
+        let path = at.child(PLACEMENTS);
+        problems.forbid_placements(&path, written.percentage_of_placements_to_score);
         let enabled = plugins::read(&written.plugins, &at.child("plugins"), problems);
         enabled.apply(&mut profile);
         let path = at.child("pluginConfig");

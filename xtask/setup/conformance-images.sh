@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Puts three more programs of the suite's images into the cache: upstream's sample API server, Debian 13's etcd, and busybox's
+# Puts two more programs of the suite's images into the cache: Debian 13's etcd, and busybox's
 # shell without Debian's patches, which drop environment variables with unusual names. No package is installed.
 . "$(dirname "$0")/env.sh"
 out="$CORTEN_CACHE/conformance"
@@ -33,8 +33,3 @@ if [ ! -e "$out/ash" ] || [ ! -e "$out/etcd" ]; then
         cp busybox "$out/ash"
     )
 fi
-[ -e "$out/sample-apiserver" ] && exit 0
-. "$(dirname "$0")/go.sh"
-step "building upstream's sample API server"
-cd "$CORTEN_ROOT/e2e/conformance"
-CGO_ENABLED=0 GOFLAGS=-mod=mod go build -trimpath -ldflags "-s -w" -o "$out/sample-apiserver" k8s.io/sample-apiserver

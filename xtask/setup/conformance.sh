@@ -25,6 +25,7 @@ done
 # agnhost serves TLS with a certificate that stands beside its sources.
 cp "$(go list -f '{{.Dir}}' k8s.io/kubernetes/test/images/agnhost/porter)"/localhost.{crt,key} "$out/"
 chmod u+w "$out"/localhost.*
+go build -trimpath -ldflags "-s -w" -o "$out/sample-apiserver" k8s.io/sample-apiserver
 go build -C ../tools/coredns -trimpath -ldflags "-s -w" -o "$out/coredns" .
 go build -trimpath -ldflags "-s -w" -o "$out/ginkgo" github.com/onsi/ginkgo/v2/ginkgo
 go test -c -vet=off -trimpath -ldflags "$flags" -o "$out/e2e.test" k8s.io/kubernetes/test/e2e

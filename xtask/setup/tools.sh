@@ -191,7 +191,7 @@ for name in "$@"; do
         kubectl-amd64 | kubectl-arm64) GOARCH="${name#*-}" go_tool kubectl . ;;
         kubectl-1.*) go_tool kubectl . "go-${name#*-}.mod" ;;
         kubelet) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
-        kubelet-1.37) go_tool ../conformance k8s.io/kubernetes/cmd/kubelet ;;
+        kubelet-1.38) go_tool ../conformance k8s.io/kubernetes/cmd/kubelet ;;
         kubernetes-server) once 1.34.3 conda_build 1.34.3 "$name" . ;;
         kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;

@@ -24,7 +24,7 @@ const PINNED_BY: &str = "e2e/tools/kube-apiserver";
 const GO_MODULES: [&str; 4] = [
     "k8s.io/api",
     "k8s.io/apimachinery",
-    "k8s.io/apiextensions-apiserver",
+    "k8s.io/apiextensions-api",
     "k8s.io/kube-aggregator",
 ];
 

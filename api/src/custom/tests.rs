@@ -66,6 +66,10 @@ fn values_are_validated_with_the_messages_that_clients_know() {
         {x-kubernetes-int-or-string: true} | 5% | ok
         {maxLength: 2} | äö | ok
         {maxLength: 2} | abc | f: Too long: may not be more than 2 bytes
+        {minLength: 1} | '' | f: Too short: must be at least 1 character
+        {minLength: 3} | äö | f: Too short: must be at least 3 characters
+        {minItems: 2} | [1] | f: Too few: 1: must have at least 2 items
+        {minProperties: 1} | {} | f: Too few: 0: must have at least 1 item
         {minimum: 1, exclusiveMinimum: true} | 1 | f: Invalid value: 1: f in body should be greater than 1
         {multipleOf: 0.1} | 0.3 | ok
         {pattern: 'b+$'} | abb | ok

@@ -102,9 +102,15 @@ fn used(ty: &Type, object: &Value, except: &Value, wanted: FeatureSet) -> Featur
     found
 }
 
+/// Whether the field `name` of a disabled feature stays in `object`, so that validation refuses it. A pod that asks for
+/// an isolated network must not silently get the default one.
+fn is_left_to_validation(object: &Value, name: &str) -> bool {
+    name == "podNetwork" && object.text(name) != "Default"
+}
+
 fn remove_all(ty: &Type, object: &mut Value, features: FeatureSet) {
     for Gated { field, own, below } in gated_fields(ty) {
-        if own & features != 0 {
+        if own & features != 0 && !is_left_to_validation(object, field.name) {
             remove(object, field.name);
         }
         if below & features == 0 || object.is_empty_at(field.name) {

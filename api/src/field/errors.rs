@@ -20,6 +20,8 @@ const BUDGET_BYTES: usize = 16 << 20;
 #[derive(Debug, Default)]
 pub struct Errors {
     errors: Vec<FieldError>,
+    /// The errors recorded through [`Self::declarative`], which are reported after those in `errors`.
+    declarative: Vec<FieldError>,
     warnings: Vec<String>,
     /// Errors that count only if the stored object does not have the same value in the same field. They are kept apart
     /// until [`Self::settle`] decides on them, so that they never make a validation stop early.
@@ -53,6 +55,7 @@ impl Errors {
     /// Returns the validation errors found. If some were left out because the memory budget was spent, a last error of
     /// the kind [`ErrorKind::Internal`] gives their number.
     pub fn finish(mut self) -> Vec<FieldError> {
+        self.append_declarative();
         if self.omitted > 0 {
             let detail = format!("{} more errors are left out", self.omitted);
             self.errors.push(FieldError::internal(&Path::ROOT, detail));
@@ -72,14 +75,29 @@ impl Errors {
         }
     }
 
-    /// The validation errors recorded so far.
+    /// Runs `check`, and reports its errors after all others. Upstream does this for the rules that it generates from
+    /// `+k8s:` comment tags, which it calls declarative validation.
+    pub(crate) fn declarative(&mut self, check: impl FnOnce(&mut Self)) {
+        let others = std::mem::take(&mut self.errors);
+        check(self);
+        let found = std::mem::replace(&mut self.errors, others);
+        self.declarative.extend(found);
+    }
+
+    /// Reports the errors that [`Self::declarative`] has recorded so far at this point, instead of after all others.
+    pub(crate) fn append_declarative(&mut self) {
+        self.errors.append(&mut self.declarative);
+    }
+
+    /// The validation errors recorded so far, without those that [`Self::declarative`] holds back.
     pub(crate) fn as_slice(&self) -> &[FieldError] {
         &self.errors
     }
 
     /// Drops the errors that `keep` rejects.
-    pub(crate) fn retain(&mut self, keep: impl FnMut(&FieldError) -> bool) {
-        self.errors.retain(keep);
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&FieldError) -> bool) {
+        self.errors.retain(&mut keep);
+        self.declarative.retain(keep);
     }
 
     /// Records an `Invalid value` error that will be dropped if the stored object has the same value in the same field.
@@ -105,12 +123,12 @@ impl Errors {
 
     /// The number of validation errors found, including those that were only counted.
     pub fn len(&self) -> usize {
-        self.errors.len() + self.omitted
+        self.errors.len() + self.declarative.len() + self.omitted
     }
 
     /// Whether the validation has found no error. Warnings do not count.
     pub fn is_empty(&self) -> bool {
-        self.errors.is_empty() && self.omitted == 0
+        self.errors.is_empty() && self.declarative.is_empty() && self.omitted == 0
     }
 
     /// Records a validation error that was built elsewhere.

@@ -10,6 +10,7 @@ use corten_json::Value;
 use super::selectors::{validate_label_requirement, validate_value_count};
 use crate::field::{Errors, Path};
 use crate::json::Get;
+use crate::validation::declarative::union;
 
 /// The kind of an access review, which determines the subjects and resources that the review may ask about.
 #[derive(Clone, Copy, PartialEq)]
@@ -29,10 +30,8 @@ fn validate_review(review: &Value, scope: Scope, errors: &mut Errors) {
     let other = spec.opt("nonResourceAttributes");
     let path = Path::new("spec.resourceAttributes");
     let other_path = Path::new("spec.nonResourceAttributes");
-    if resource.is_some() == other.is_some() {
-        let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        errors.invalid(&Path::new("spec"), spec.at("nonResourceAttributes"), detail);
-    }
+    let members = ["resourceAttributes", "nonResourceAttributes"];
+    errors.declarative(|errors| union(spec, &members, &Path::new("spec"), errors));
     if scope != Scope::Sender && spec.is_empty_at("user") && spec.is_empty_at("groups") {
         let detail = "at least one of user or group must be specified";
         errors.invalid(&Path::new("spec.user"), "", detail);
@@ -146,6 +145,7 @@ mod tests {
             ["spec.user"]
         );
         assert_eq!(check(Scope::Sender, json!({})), ["spec"]);
+        assert_eq!(check(Scope::Any, json!({})), ["spec.user", "spec"]);
         let both = json!({"resourceAttributes": {}, "nonResourceAttributes": {}});
         assert_eq!(check(Scope::Sender, both), ["spec"]);
     }

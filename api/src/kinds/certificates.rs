@@ -4,6 +4,7 @@ pub mod certificate_signing_request;
 pub mod cluster_trust_bundle;
 pub mod pod_certificate_request;
 
+mod ml_dsa;
 pub mod pem;
 pub(crate) mod signer;
 #[cfg(test)]

@@ -70,6 +70,7 @@ fn disabled_fields_of_pod_specs_stay_only_where_they_are_in_use() {
 fn other_disabled_fields_stay_only_where_they_are_in_use() {
     check("v1", "Node", "status/declaredFeatures");
     check("v1", "Node", "spec/configSource");
+    check("v1", "Node", "spec/podPreemptionPolicy");
     check("v1", "Pod", "status/extendedResourceClaimStatus");
     check("v1", "Pod", "status/allocatedResources");
     check(
@@ -110,7 +111,7 @@ fn a_lifecycle_goes_with_its_only_field() {
         schema::lookup(&kind.gvk()).unwrap(),
         &mut pod,
         &Value::Null,
-        ApiLevel::LATEST,
+        ApiLevel::V37,
     );
     assert_eq!(pod["spec"]["containers"], json!([{}, {"lifecycle": {}}]));
 }
@@ -144,7 +145,7 @@ fn the_table_names_only_fields_and_resources_that_exist() {
         if let [group, version, plural] = name.split('/').collect::<Vec<_>>()[..] {
             let served = ApiLevel::ALL
                 .map(|level| served_at(level).resource(group, version, plural).is_some());
-            assert_eq!(served, [false, true], "{name}");
+            assert_eq!(served, [false, true, true], "{name}");
         } else {
             let (holder, field) = name.split_once('.').unwrap();
             assert!(

@@ -9,9 +9,9 @@ use corten_json::Value;
 use jiff::Timestamp;
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, default_to, items_at, same};
+use crate::json::{Get, default_to, items_at};
 use crate::kinds::selectors::validate_label_selector;
-use crate::strategy::{Column, KindProperties, NameRule, duration};
+use crate::strategy::{Column, KindProperties, NameRule, declared_immutable, duration};
 use crate::validation::names;
 
 /// The API group of Role, ClusterRole, RoleBinding and ClusterRoleBinding.
@@ -203,13 +203,10 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &Path<'_>, errors: 
 }
 
 fn validate_role_ref_stays(new: &Value, old: &Value, errors: &mut Errors) {
-    if !same(new.at("roleRef"), old.at("roleRef")) {
-        errors.invalid(
-            &Path::new("roleRef"),
-            new.at("roleRef"),
-            "field is immutable",
-        );
-    }
+    let path = Path::new("roleRef");
+    errors.declarative(|errors| {
+        declared_immutable(new.at("roleRef"), old.at("roleRef"), &path, errors);
+    });
 }
 
 #[cfg(test)]
@@ -285,7 +282,7 @@ mod tests {
             with(binding(), "/roleRef/name", json!("q")),
             binding(),
         );
-        assert!(errors[0].ends_with("field is immutable"), "{errors:?}");
+        assert_eq!(errors, ["roleRef: Invalid value: null: field is immutable"]);
     }
 
     #[test]

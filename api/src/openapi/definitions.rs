@@ -22,12 +22,6 @@ const SCHEMA_OR_BOOL: &str =
     "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool";
 const SCHEMA_OR_STRINGS: &str =
     "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrStringArray";
-/// Fields that are optional in the generated schema but required in upstream's OpenAPI document, each as a definition
-/// name and a field name.
-const ALSO_REQUIRED: [(&str, &str); 2] = [
-    ("io.k8s.api.core.v1.Event", "metadata"),
-    ("io.k8s.api.events.v1.Event", "eventTime"),
-];
 /// The name of the OpenAPI definition for the body of a PATCH request.
 pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
@@ -93,7 +87,7 @@ fn define_type(dialect: Dialect, ty: &Type, descriptions: &Descriptions) -> Map 
     let required: Vec<&str> = ty
         .fields()
         .iter()
-        .filter(|field| is_required(ty, field))
+        .filter(|field| field.required)
         .map(|field| field.name)
         .collect();
     if !required.is_empty() {
@@ -159,13 +153,6 @@ fn kinds_of(ty: &Type) -> Vec<Value> {
     let all = kinds::registry().groups().into_iter().flat_map(versions);
     all.map(|(group, version)| kind_json(&GroupVersionKind::new(group, version, ty.go_name())))
         .collect()
-}
-
-/// Whether the OpenAPI definition lists the field as required. A field that has a default is always present in
-/// responses, but clients need not send it.
-fn is_required(ty: &Type, field: &Field) -> bool {
-    let sent = field.required && field.default.is_none();
-    sent || ALSO_REQUIRED.contains(&(ty.name, field.name))
 }
 
 fn define_field(dialect: Dialect, ty: &Type, field: &Field, description: Option<String>) -> Value {

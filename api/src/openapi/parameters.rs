@@ -46,6 +46,11 @@ const LIST: &[Spec] = &[
         "boolean",
         "Begin a watch with the objects that exist.",
     ),
+    (
+        "shardSelector",
+        "string",
+        "Restricts the objects to ranges of the hash of their UID or namespace.",
+    ),
     ("timeoutSeconds", "integer", "How long the call may take."),
     ("watch", "boolean", "Watch for changes instead of listing."),
 ];

@@ -183,7 +183,7 @@ fn set(field: &'static Field, wire: &Wire<'_>, into: &mut Map, depth: usize) -> 
                 Value::String(text) => text.is_empty(),
                 _ => false,
             };
-            let means = field.required || field.always_written || field.pointer;
+            let means = field.always_written || field.pointer;
             if !zero || (means && !value.is_null()) {
                 into.insert(field.name, value);
             }

@@ -98,6 +98,7 @@ macro_rules! conditions {
 conditions![
     apps::v1::DeploymentCondition,
     apps::v1::ReplicaSetCondition,
+    apps::v1::StatefulSetCondition,
     autoscaling::v2::HorizontalPodAutoscalerCondition,
     batch::v1::JobCondition,
     core::v1::NamespaceCondition,

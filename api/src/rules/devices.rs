@@ -1,5 +1,6 @@
 //! Dynamic Resource Allocation: which ResourceClaims a pod uses, and what a claim's status says.
 
+pub mod attributes;
 pub mod binding;
 pub mod capacity;
 pub mod extended;
@@ -27,6 +28,12 @@ pub const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 pub const DEVICES_MAX: usize = 32;
 /// The maximum number of consumers in a ResourceClaim's `status.reservedFor`.
 pub const CONSUMERS_MAX: usize = 256;
+/// The entry of `skipNodeOperations` with which a node does not ask a device's driver to prepare the device.
+pub const SKIP_PREPARE: &str = "NodePrepareResources";
+/// The entry of `skipNodeOperations` with which a node does not ask a device's driver to unprepare the device.
+pub const SKIP_UNPREPARE: &str = "NodeUnprepareResources";
+/// The entry of `skipNodeOperations` that stands for all operations.
+pub const SKIP_ALL: &str = "*";
 
 /// Identifies a DRA device by its driver, pool and device name.
 pub type DeviceId<'a> = (&'a str, &'a str, &'a str);

@@ -5,7 +5,8 @@
 
 use corten_json::{Text, Value};
 use k8s_openapi::api::core::v1::{
-    Container, ContainerStatus, Pod, PodCondition, PodSpec, PodStatus, ResourceRequirements,
+    Container, ContainerStatus, EmptyDirVolumeSource, Pod, PodCondition, PodSpec, PodStatus,
+    ResourceRequirements, Volume,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -95,6 +96,24 @@ pub fn spec_resources(spec: &Value) -> PodSpec {
     }
 }
 
+/// Converts a JSON pod spec into a typed `PodSpec` that has only what a resize may change: the fields of
+/// [`spec_resources`], and the medium and size of each `emptyDir` volume.
+pub fn spec_for_resize(spec: &Value) -> PodSpec {
+    let convert = |volume: &Value| Volume {
+        name: volume.text("name").to_owned(),
+        empty_dir: volume.opt("emptyDir").map(|source| EmptyDirVolumeSource {
+            medium: source.opt_text("medium").map(str::to_owned),
+            size_limit: source.opt("sizeLimit").map(quantity),
+            ..EmptyDirVolumeSource::default()
+        }),
+        ..Volume::default()
+    };
+    PodSpec {
+        volumes: Some(spec.list("volumes").iter().map(convert).collect()),
+        ..spec_resources(spec)
+    }
+}
+
 fn container(container: &Value) -> Container {
     Container {
         name: container.text("name").to_owned(),
@@ -135,12 +154,13 @@ fn requirements(resources: &Value) -> ResourceRequirements {
 }
 
 fn resource_list(list: &Value) -> Option<ResourceList> {
-    let convert = |(name, value): (&Text, &Value)| {
-        let text = match value {
-            Value::String(text) => text.trim().to_owned(),
-            number => number.to_string(),
-        };
-        (name.to_string(), Quantity(text))
-    };
+    let convert = |(name, value): (&Text, &Value)| (name.to_string(), quantity(value));
     Some(list.as_object()?.iter().map(convert).collect())
+}
+
+fn quantity(value: &Value) -> Quantity {
+    Quantity(match value {
+        Value::String(text) => text.trim().to_owned(),
+        number => number.to_string(),
+    })
 }

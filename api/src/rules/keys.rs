@@ -45,6 +45,12 @@ pub const MIRROR_POD: &str = "kubernetes.io/config.mirror";
 pub const POD_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The annotation with the manifest of the last client-side apply.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The annotation with which a Deployment, ReplicaSet or Job names a Workload object in its namespace.
+pub const WORKLOAD_NAME: &str = "scheduling.k8s.io/workload-name";
+/// The annotation that names a pod group template of the Workload object in [`WORKLOAD_NAME`].
+pub const GROUP_TEMPLATE_NAME: &str = "scheduling.k8s.io/group-template-name";
+/// The annotation that names the CompositePodGroup to which a Job's pod group belongs.
+pub const PARENT_COMPOSITE_POD_GROUP: &str = "scheduling.k8s.io/parent-compositepodgroup";
 /// The annotation of Deployments and their ReplicaSets that numbers the rollouts.
 pub const DEPLOYMENT_REVISION: &str = "deployment.kubernetes.io/revision";
 /// An annotation that you set on a namespace, PersistentVolumeClaim or CustomResourceDefinition. With any value but

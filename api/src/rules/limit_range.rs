@@ -5,7 +5,7 @@
 
 use corten_json::{Value, json};
 
-use crate::json::{Get, items_at, object_at};
+use crate::json::{Get, by_name, items_at, object_at};
 use crate::messages::limit_range::{Bound, Ratio, Side};
 use crate::quantity::Quantity;
 use crate::rules::json::spec_resources;
@@ -76,41 +76,81 @@ fn fill(container: &mut Value, which: &str, defaults: &Quantities) -> Vec<String
     set
 }
 
-/// One message for each constraint of the LimitRange that a pod or claim violates.
-pub fn violations(range: &Value, resource: &str, object: &Value) -> Vec<String> {
+/// The requests and limits of a container, or the totals of a pod.
+struct Amounts {
+    requests: Quantities,
+    limits: Quantities,
+}
+
+impl Amounts {
+    fn of_container(container: &Value) -> Self {
+        let resources = container.at("resources");
+        Self {
+            requests: quantities(resources.at("requests")),
+            limits: quantities(resources.at("limits")),
+        }
+    }
+
+    fn of_pod(pod: &Value) -> Self {
+        let spec = spec_resources(pod.at("spec"));
+        let of = |field| -> Quantities {
+            let totals = desired(&spec, field).into_iter();
+            totals
+                .map(|(name, total)| (name.to_owned(), total))
+                .collect()
+        };
+        Self {
+            requests: of(Field::Requests),
+            limits: of(Field::Limits),
+        }
+    }
+
+    /// The constraints in the field `which` of a LimitRange's `item` that these amounts must meet. An update that
+    /// leaves the request and the limit of a resource as they are in `old` is exempt from that resource's constraints.
+    fn constraints(&self, old: Option<&Self>, item: &Value, which: &str) -> Quantities {
+        let mut constraints = quantities(item.at(which));
+        if let Some(old) = old {
+            constraints.retain(|name, _| {
+                self.requests.get(name) != old.requests.get(name)
+                    || self.limits.get(name) != old.limits.get(name)
+            });
+        }
+        constraints
+    }
+}
+
+/// One message for each constraint of the LimitRange that a pod or claim violates. For an update, `old` is the stored
+/// object, and only the resources that change are checked.
+pub fn violations(
+    range: &Value,
+    resource: &str,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<String> {
     let mut violations = Vec::new();
+    let old_spec = old.map_or(&Value::Null, |old| old.at("spec"));
     let spec = object.at("spec");
     for item in range.at("spec").list("limits") {
         match (resource, item.text("type")) {
             ("pods", "Container") => {
-                let containers = spec.list("containers").iter();
-                for container in containers.chain(spec.list("initContainers")) {
-                    let resources = container.at("resources");
-                    let of = |which: &str| quantities(resources.at(which));
-                    check(item, &of("requests"), &of("limits"), &mut violations);
+                for list in ["containers", "initContainers"] {
+                    let stored = by_name(old_spec.list(list));
+                    for container in spec.list(list) {
+                        let before = stored.get(container.text("name")).copied();
+                        let before = before.map(Amounts::of_container);
+                        let amounts = Amounts::of_container(container);
+                        check(item, &amounts, before.as_ref(), &mut violations);
+                    }
                 }
             }
             ("pods", "Pod") => {
-                let spec = spec_resources(spec);
-                let of = |field| -> Quantities {
-                    let totals = desired(&spec, field).into_iter();
-                    totals
-                        .map(|(name, total)| (name.to_owned(), total))
-                        .collect()
-                };
-                check(
-                    item,
-                    &of(Field::Requests),
-                    &of(Field::Limits),
-                    &mut violations,
-                );
+                let before = old.map(Amounts::of_pod);
+                let amounts = Amounts::of_pod(object);
+                check(item, &amounts, before.as_ref(), &mut violations);
             }
             ("persistentvolumeclaims", "PersistentVolumeClaim") => {
-                check_claim(
-                    item,
-                    &quantities(spec.at("resources").at("requests")),
-                    &mut violations,
-                );
+                let requests = |spec: &Value| quantities(spec.at("resources").at("requests"));
+                check_claim(item, &requests(spec), &requests(old_spec), &mut violations);
             }
             _ => {}
         }
@@ -118,9 +158,10 @@ pub fn violations(range: &Value, resource: &str, object: &Value) -> Vec<String> 
     violations
 }
 
-fn check(item: &Value, requests: &Quantities, limits: &Quantities, violations: &mut Vec<String>) {
+fn check(item: &Value, amounts: &Amounts, old: Option<&Amounts>, violations: &mut Vec<String>) {
+    let Amounts { requests, limits } = amounts;
     let kind = item.text("type");
-    for (name, threshold) in quantities(item.at("min")) {
+    for (name, threshold) in amounts.constraints(old, item, "min") {
         let message = Bound {
             side: Side::Minimum,
             resource: &name,
@@ -140,7 +181,7 @@ fn check(item: &Value, requests: &Quantities, limits: &Quantities, violations: &
             _ => None,
         });
     }
-    for (name, threshold) in quantities(item.at("max")) {
+    for (name, threshold) in amounts.constraints(old, item, "max") {
         let message = Bound {
             side: Side::Maximum,
             resource: &name,
@@ -160,7 +201,7 @@ fn check(item: &Value, requests: &Quantities, limits: &Quantities, violations: &
             _ => None,
         });
     }
-    for (name, threshold) in quantities(item.at("maxLimitRequestRatio")) {
+    for (name, threshold) in amounts.constraints(old, item, "maxLimitRequestRatio") {
         let message = Ratio {
             resource: &name,
             scope: kind,
@@ -181,7 +222,8 @@ fn check(item: &Value, requests: &Quantities, limits: &Quantities, violations: &
             )),
             (Some(request), Some(limit)) => {
                 let ratio = limit.as_f64() / request.as_f64();
-                (ratio > threshold.as_f64())
+                limit
+                    .exceeds_product(request, threshold)
                     .then(|| format!("{message}, but provided ratio is {ratio:.6}"))
             }
         });
@@ -189,8 +231,13 @@ fn check(item: &Value, requests: &Quantities, limits: &Quantities, violations: &
 }
 
 /// Checks a PersistentVolumeClaim's requests against the `min` and `max` of a LimitRange item. A claim has no limits to
-/// check.
-fn check_claim(item: &Value, requests: &Quantities, violations: &mut Vec<String>) {
+/// check. A request that is equal to the stored one in `old` passes.
+fn check_claim(
+    item: &Value,
+    requests: &Quantities,
+    old: &Quantities,
+    violations: &mut Vec<String>,
+) {
     let kind = item.text("type");
     let beyond = |which: &str, side: Side, exceeds: &dyn Fn(Quantity, Quantity) -> bool| {
         let mut violations = Vec::new();
@@ -203,7 +250,9 @@ fn check_claim(item: &Value, requests: &Quantities, violations: &mut Vec<String>
             };
             match requests.get(&name) {
                 None => violations.push(format!("{message}.  No request is specified")),
-                Some(request) if exceeds(*request, threshold) => {
+                Some(request)
+                    if old.get(&name) != Some(request) && exceeds(*request, threshold) =>
+                {
                     violations.push(format!("{message}, but request is {request}"));
                 }
                 Some(_) => {}
@@ -257,10 +306,32 @@ mod tests {
     }
 
     #[test]
+    fn a_resize_is_checked_only_for_the_resources_that_it_changes() {
+        let limited =
+            |cpu: &str, memory: &str| pod(json!({}), json!({"cpu": cpu, "memory": memory}));
+        let old = limited("4", "1Gi");
+        for scope in ["Container", "Pod"] {
+            let range = range(json!([{"type": scope, "max": {"cpu": "2"}}]));
+            let count = |new: Value| violations(&range, "pods", &new, Some(&old)).len();
+            assert_eq!(count(limited("4", "2Gi")), 0, "{scope}");
+            assert_eq!(count(limited("3", "1Gi")), 1, "{scope}");
+        }
+    }
+
+    #[test]
+    fn the_ratio_of_limit_to_request_is_compared_exactly() {
+        let range = range(json!([{"type": "Pod", "maxLimitRequestRatio": {"cpu": "3"}}]));
+        for (limit, expected) in [("2100m", 0), ("2101m", 1)] {
+            let object = pod(json!({"cpu": "700m"}), json!({"cpu": limit}));
+            assert_eq!(violations(&range, "pods", &object, None).len(), expected);
+        }
+    }
+
+    #[test]
     fn violations_name_the_constraint() {
         let mut object = pod(json!({"cpu": "10m"}), json!({"cpu": "4"}));
         object["spec"]["initContainers"] = json!([]);
-        let of = |item: Value| violations(&range(json!([item])), "pods", &object);
+        let of = |item: Value| violations(&range(json!([item])), "pods", &object, None);
         assert_eq!(
             of(json!({"type": "Container", "min": {"cpu": "50m"}})),
             ["minimum cpu usage per Container is 50m, but request is 10m"]
@@ -281,7 +352,7 @@ mod tests {
             json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]),
         );
         assert_eq!(
-            violations(&bounds, "persistentvolumeclaims", &claim),
+            violations(&bounds, "persistentvolumeclaims", &claim, None),
             ["maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 3Gi"]
         );
     }

@@ -14,6 +14,9 @@ pub const EVICTED: &str = "Evicted";
 pub const RESIZE_PENDING: &str = "PodResizePending";
 /// The condition of a pod whose allocated resources are not applied yet.
 pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+/// The condition by which the scheduler says that a pod's deferred resize fits its node, so nothing is left to preempt.
+/// The pod's node removes it.
+pub const SCHEDULER_EVALUATION_COMPLETED: &str = "SchedulerEvaluationCompleted";
 /// The action of a restart rule that starts the pod again from its first init container.
 pub const RESTART_ALL: &str = "RestartAllContainers";
 /// The lowest priority of system-critical pods.

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, ResourceRequirements};
 
 use super::pod::containers;
 use super::quantity::positive;
-use super::resources::{Field, has_pod_level};
+use super::resources::Field;
 
 /// The quality-of-service class of a pod, as in `status.qosClass`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub enum QosClass {
 }
 
 impl QosClass {
-    /// The QoS class of a pod, from its pod-level resources if it has any, and otherwise from its init and app
-    /// containers.
+    /// The QoS class of a pod, from its pod-level resources if they name CPU or memory, and otherwise from its
+    /// init and app containers.
     ///
     /// Kubernetes 1.35 makes every pod with `spec.resources: {}` BestEffort. That is a bug, fixed upstream since
     /// (kubernetes/kubernetes#137150); this function has the fixed behaviour.
@@ -37,7 +37,9 @@ impl QosClass {
     }
 
     pub(super) fn of_spec(spec: &PodSpec) -> Self {
-        if has_pod_level(spec) {
+        let lists = [Field::Requests, Field::Limits].map(|field| field.of(&spec.resources));
+        let mut pod_level = lists.into_iter().flatten();
+        if pod_level.any(|list| list.contains_key("cpu") || list.contains_key("memory")) {
             return Self::of_requirements(&spec.resources);
         }
         let classes = containers(spec).map(|c| Self::of_requirements(&c.resources));
@@ -112,6 +114,7 @@ mod tests {
         for (pod_level, expected) in [
             (json!({}), Burstable),
             (json!({"requests": {}, "limits": {}}), Burstable),
+            (json!({"limits": {"hugepages-2Mi": "2Mi"}}), Burstable),
             (limited("1", "1Gi"), Guaranteed),
         ] {
             check(

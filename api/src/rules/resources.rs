@@ -59,13 +59,29 @@ pub fn in_use_with_defaults<'a>(
     field: Field,
     defaults: &[(&'a str, Quantity)],
 ) -> Totals<'a> {
-    let Some(spec) = &pod.spec else {
-        return Totals::new();
-    };
     // If a pod's pending resize is marked infeasible, the node will never carry it out. The desired resources in the
     // pod's spec then do not count as in use.
     let pending = condition(pod, RESIZE_PENDING);
     let infeasible = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
+    largest_of_stages(pod, field, defaults, infeasible)
+}
+
+/// The requests that a pod's node has granted to it: the larger of its allocated and actual totals, without what a
+/// pending resize asks for.
+pub fn granted_requests(pod: &Pod) -> Totals<'_> {
+    largest_of_stages(pod, Field::Requests, &[], true)
+}
+
+/// The largest of a pod's totals at each [`Stage`]. The desired totals are left out if its resize is `infeasible`.
+fn largest_of_stages<'a>(
+    pod: &'a Pod,
+    field: Field,
+    defaults: &[(&'a str, Quantity)],
+    infeasible: bool,
+) -> Totals<'a> {
+    let Some(spec) = &pod.spec else {
+        return Totals::new();
+    };
     let statuses = container_statuses(pod);
     let list_at = |stage: Stage, container| stage.of(&statuses, container, field, infeasible);
     let total = |stage: Stage| {
@@ -175,6 +191,33 @@ pub fn has_pod_level(spec: &PodSpec) -> bool {
             .is_some_and(|list| !list.is_empty())
     };
     is_set(Field::Requests) || is_set(Field::Limits)
+}
+
+/// Whether the resource `name` can have a limit but no request.
+pub(crate) fn is_limit_only(name: &str) -> bool {
+    matches!(name, "pids" | "swap")
+}
+
+/// The limits of `container` that exceed the pod-level limits of `spec`. Each item has the resource's name, the
+/// container's limit and the pod's limit.
+pub(crate) fn limits_above_pod<'a>(
+    spec: &'a PodSpec,
+    container: &'a Container,
+) -> impl Iterator<Item = (&'a str, Quantity, Quantity)> {
+    entries(Field::Limits.of(&container.resources)).filter_map(move |(name, limit)| {
+        let of_pod = quantity::get(Field::Limits.of(&spec.resources), name)?;
+        (limit > of_pod).then_some((name, limit, of_pod))
+    })
+}
+
+/// Whether a resize from the spec `old` to the spec `new` changes a request of the pod or of one of its containers.
+pub fn requests_differ(new: &PodSpec, old: &PodSpec) -> bool {
+    let differ = |new: &Option<ResourceRequirements>, old: &Option<ResourceRequirements>| {
+        entries(Field::Requests.of(new)).ne(entries(Field::Requests.of(old)))
+    };
+    let mut pairs = containers(new).zip(containers(old));
+    differ(&new.resources, &old.resources)
+        || pairs.any(|(new, old)| differ(&new.resources, &old.resources))
 }
 
 /// Whether `name` is an extended resource, which operators or device plugins advertise, such as `example.com/dongle`.

@@ -59,6 +59,11 @@ impl Status {
         .details(Details::default())
     }
 
+    /// 404: the path is outside every API group that is served. Inside such a group, the error is [`Self::no_such_path`].
+    pub fn page_not_found() -> Self {
+        Self::failure(Reason::NotFound, "404 page not found")
+    }
+
     /// 409: the name is taken.
     pub fn already_exists(resource: &GroupResource, name: &str) -> Self {
         Self::failure(

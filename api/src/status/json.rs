@@ -8,6 +8,9 @@ impl Status {
     /// The Status as the JSON object that is sent to clients.
     pub fn to_json(&self) -> Value {
         let mut metadata = Map::new();
+        if let Some(revision) = self.revision {
+            metadata.insert("resourceVersion", json!(revision.to_string()));
+        }
         if let Some(token) = &self.continue_token {
             metadata.insert("continue", json!(token));
         }
@@ -60,6 +63,7 @@ impl Status {
                 .get("details")
                 .map(|details| Box::new(Details::from_json(details))),
             continue_token,
+            revision: crate::meta::revision(value),
         })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use corten_json::Value;
 
-use super::{KindProperties, MetadataRule, NameRule, immutable};
+use super::{KindProperties, MetadataRule, NameRule, declared_immutable, immutable};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::validation::names::{label_value, qualified_name};
@@ -40,6 +40,8 @@ pub(crate) fn validate_write(
     }
     if properties.metadata == MetadataRule::Extension {
         errors.retain(|error| error.detail != UNQUALIFIED_FINALIZER);
+        // For these kinds, upstream reports all errors of the metadata before those of the other fields.
+        errors.append_declarative();
     }
 }
 
@@ -72,7 +74,8 @@ pub(crate) fn validate(object: &Value, rules: &KindProperties, errors: &mut Erro
         (false, false) => errors.forbidden(&at, "not allowed on this type"),
         (false, true) => {}
     }
-    errors.non_negative(&path.child("generation"), meta.int("generation"));
+    let generation = meta.int("generation");
+    errors.declarative(|errors| errors.non_negative(&path.child("generation"), generation));
     validate_labels(meta.at("labels"), &path.child("labels"), errors);
     validate_annotations(meta.at("annotations"), &path.child("annotations"), errors);
     validate_owners(meta, &path.child("ownerReferences"), errors);
@@ -101,25 +104,19 @@ fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     if old.has("deletionTimestamp") {
         validate_no_new_finalizers(new, old, &finalizers, errors);
     }
-    for key in [
-        "name",
-        "namespace",
-        "uid",
-        "creationTimestamp",
-        "deletionTimestamp",
-    ] {
+    for key in ["name", "namespace"] {
         immutable(new.at(key), old.at(key), &path.child(key), errors);
     }
-    if !crate::json::same(
-        new.at("deletionGracePeriodSeconds"),
-        old.at("deletionGracePeriodSeconds"),
-    ) {
-        errors.invalid(
-            &path.child("deletionGracePeriodSeconds"),
-            new.at("deletionGracePeriodSeconds"),
-            "field is immutable; may only be changed via deletion",
-        );
-    }
+    errors.declarative(|errors| {
+        for key in [
+            "uid",
+            "creationTimestamp",
+            "deletionTimestamp",
+            "deletionGracePeriodSeconds",
+        ] {
+            declared_immutable(new.at(key), old.at(key), &path.child(key), errors);
+        }
+    });
     validate_labels(new.at("labels"), &path.child("labels"), errors);
     validate_annotations(new.at("annotations"), &path.child("annotations"), errors);
     validate_owners(new, &path.child("ownerReferences"), errors);
@@ -188,7 +185,7 @@ fn validate_owners(meta: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
         for key in ["apiVersion", "kind", "name", "uid"] {
             if owner.is_empty_at(key) {
-                errors.required(&at.child(key), "must not be empty");
+                errors.declarative(|errors| errors.required(&at.child(key), ""));
             }
         }
         if api_version == "v1" && owner.text("kind") == "Event" {
@@ -350,7 +347,7 @@ mod tests {
             [
                 "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found \
                  new finalizers []string{\"a.b/c\"}",
-                "metadata.uid: Invalid value: \"2\": field is immutable",
+                "metadata.uid: Invalid value: null: field is immutable",
             ]
         );
     }
@@ -371,5 +368,14 @@ mod tests {
             assert_eq!(create(strategy, role(1025)), [error]);
             assert!(update(strategy, role(1025), role(1025)).is_empty());
         }
+    }
+
+    #[test]
+    fn a_missing_field_of_an_owner_is_reported_last_and_without_a_detail() {
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
+        let meta = json!({"name": "a", "ownerReferences": [owner], "finalizers": ["mine"]});
+        let errors = check(meta, &KindProperties::CLUSTER);
+        assert_eq!(errors.len(), 2, "{errors:?}");
+        assert_eq!(errors[1], "metadata.ownerReferences[0].uid: Required value");
     }
 }

@@ -10,7 +10,7 @@ use corten_cel::Pattern;
 use corten_json::{Number, Value};
 
 use super::{Check, Merge, Schema, Type};
-use crate::field::{Errors, FieldError, Path};
+use crate::field::{ErrorKind, Errors, FieldError, Path};
 use crate::json::Get;
 use crate::meta::GroupVersion;
 use crate::quote::quote;
@@ -209,16 +209,8 @@ impl Node<'_> {
                 _ => self.errors.too_many(self.path, size, max),
             },
             Check::MinSize(of, min) if of == ty && size < min => match ty {
-                Type::String => {
-                    self.invalid(self.value, &format!("should be at least {min} chars long"))
-                }
-                Type::Array => {
-                    self.invalid(&size.into(), &format!("should have at least {min} items"))
-                }
-                _ => self.invalid(
-                    &size.into(),
-                    &format!("should have at least {min} properties"),
-                ),
+                Type::String => self.errors.push(FieldError::too_short(self.path, min)),
+                _ => self.errors.push(FieldError::too_few(self.path, size, min)),
             },
             _ => {}
         }
@@ -338,6 +330,10 @@ fn embedded_resource(object: &Value, path: &Path<'_>, errors: &mut Errors) {
     let mut of_metadata = Errors::new();
     object_meta::validate_write(object, None, &rules, &mut of_metadata);
     for mut error in of_metadata.finish() {
+        // Upstream checks embedded metadata without declarative validation, so this error has a detail here.
+        if error.kind == ErrorKind::Required && error.path.starts_with("metadata.ownerReferences") {
+            "must not be empty".clone_into(&mut error.detail);
+        }
         // An embedded resource, such as a template, needs no name, so the error for a missing `metadata.name` is
         // dropped.
         if error.path != "metadata.name" || !metadata.is_empty_at("name") {

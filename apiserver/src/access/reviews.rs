@@ -70,13 +70,13 @@ impl Reviewer<'_> {
             "SelfSubjectReview" => json!({"userInfo": Value::of(&user_info(user))}),
             "SelfSubjectRulesReview" => self.rules(user, review.at("spec"))?,
             "SelfSubjectAccessReview" => {
-                Value::of(&self.access(user, &validated(kind, &review)?).await)
+                Value::of(&self.access(user, &validated(kind, &mut review)?).await)
             }
             "SubjectAccessReview" | "LocalSubjectAccessReview" => {
                 if kind == "LocalSubjectAccessReview" {
                     place(&mut review, namespace)?;
                 }
-                let spec = validated(kind, &review)?;
+                let spec = validated(kind, &mut review)?;
                 Value::of(&self.access(&subject(&spec), &spec).await)
             }
             _ => return Err(Status::no_such_path()),
@@ -195,9 +195,13 @@ impl Reviewer<'_> {
     }
 }
 
-/// Validates an access review and returns its spec. A SelfSubjectAccessReview has the same spec as a
-/// SubjectAccessReview, but without a user or groups.
-fn validated(kind: &str, review: &Value) -> Result<SubjectAccessReviewSpec, Status> {
+/// Drops the disabled fields of an access review, validates the review and returns its spec. A SelfSubjectAccessReview
+/// has the same spec as a SubjectAccessReview, but without a user or groups.
+fn validated(kind: &str, review: &mut Value) -> Result<SubjectAccessReviewSpec, Status> {
+    // The options belong to the feature `ConditionalAuthorization`, which is off at every API level.
+    if let Some(spec) = review.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.remove("authorizationOptions");
+    }
     let descriptor = registry().type_meta("authorization.k8s.io/v1", kind);
     let strategy = descriptor.ok_or_else(Status::no_such_path)?.strategy;
     if let Err(errors) = Operation::Create.validate(strategy, review).into_result() {

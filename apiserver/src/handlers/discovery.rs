@@ -27,6 +27,16 @@ use crate::http::accept::{Accept, Range};
 use crate::http::request::Body;
 use crate::http::respond::{self, Buffering, not_modified};
 
+/// The 404 error for a REST path in the API group `group` that is not served. Upstream words this error differently
+/// outside its built-in groups (`k8s.io/apiserver/pkg/util/notfoundhandler`).
+pub(super) fn not_served(group: &str) -> Status {
+    if kinds::registry().all().any(|kind| kind.group == group) {
+        Status::no_such_path()
+    } else {
+        Status::page_not_found()
+    }
+}
+
 /// A discovery document that is encoded as JSON and ready to be sent, with its ETag.
 pub(super) struct Encoded {
     bytes: Bytes,
@@ -50,7 +60,7 @@ pub(super) enum Form {
     Aggregated,
 }
 
-/// The version of the aggregated discovery API. Kubernetes 1.37 serves no other version.
+/// The version of the aggregated discovery API. Kubernetes 1.38 serves no other version.
 const AGGREGATED: &str = "v2";
 
 /// The discovery documents of one API level, by path. Each form is built on first use, because most clients need only
@@ -142,9 +152,12 @@ impl BuiltIn {
         } else {
             Form::Classic
         };
-        let document = self
-            .find(path, form, level)
-            .ok_or_else(Status::no_such_path)?;
+        let document =
+            self.find(path, form, level)
+                .ok_or_else(|| match path.strip_prefix("/apis/") {
+                    Some(rest) => not_served(rest.split('/').next().unwrap_or(rest)),
+                    None => Status::no_such_path(),
+                })?;
         Ok(send(request, document, form))
     }
 

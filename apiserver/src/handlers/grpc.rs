@@ -154,6 +154,7 @@ impl Resources {
         let options = ListOptions {
             label_selector: message.label_selector.clone(),
             field_selector: message.field_selector.clone(),
+            shard_selector: String::new(),
             limit: message.limit,
             page_bytes: Some(PAGE_BYTES),
             continue_token: message.continue_token.clone(),
@@ -307,7 +308,11 @@ impl Resources {
         let object = match &reply.content {
             Content::Item(item) => watch::object_bytes(&self.registry, target, item.json()),
             Content::Value(value) => Bytes::from(value.to_string()),
-            Content::Status(status) => Bytes::from(status.to_json().to_string()),
+            // A component waits until its cache shows the revision in the reply to a write. It expects no such
+            // revision in the Status of a binding or an eviction.
+            Content::Status(status) => {
+                Bytes::from(status.clone().with_revision(None).to_json().to_string())
+            }
         };
         audit::response_object(|| serde_json::from_slice(&object).unwrap_or_default());
         pb::ObjectReply {

@@ -101,7 +101,14 @@ async fn respond_to(
             name,
             &info.subresource,
         )
-        .await?;
+        .await
+        .map_err(|status| {
+            if status.code() == 404 && info.subresource.is_empty() {
+                super::discovery::not_served(&info.api_group)
+            } else {
+                status
+            }
+        })?;
     let embedding = &api.registry.embedding;
     if !target.descriptor.is_custom() && embedding.withholds(&info.api_group, &info.api_version) {
         return Err(Status::no_such_path());

@@ -10,13 +10,16 @@ use corten_json::{Value, json};
 
 pub(crate) fn document(level: ApiLevel) -> Value {
     let (major, minor) = numbers(version::kubernetes());
+    // A server stays compatible with the version before the one that it emulates, but with none that is more than three
+    // versions older than its own (`k8s.io/apiserver/pkg/util/compatibility/version.go`).
+    let compatible = (u32::from(level) - 1).max(u32::from(ApiLevel::LATEST) - 3);
     json!({
         "major": major,
         "minor": minor,
         "emulationMajor": major,
         "emulationMinor": level.to_string(),
         "minCompatibilityMajor": major,
-        "minCompatibilityMinor": (u32::from(level) - 1).to_string(),
+        "minCompatibilityMinor": compatible.to_string(),
         "gitVersion": version::kubernetes(),
         "gitCommit": version::GIT_COMMIT,
         "gitTreeState": "clean",
@@ -44,4 +47,16 @@ fn platform() -> String {
         other => other,
     };
     format!("{}/{arch}", std::env::consts::OS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_compatible_version_is_at_most_three_versions_back() {
+        for (level, minor) in [(ApiLevel::V35, "35"), (ApiLevel::V38, "37")] {
+            assert_eq!(document(level)["minCompatibilityMinor"], minor);
+        }
+    }
 }

@@ -264,7 +264,7 @@ impl Admission {
         }
         pod_certificates::validate(registry, review, new, old).await?;
         if registry.has_plugin(Plugin::ServiceAccount) {
-            service_account::validate(registry, review, new).await?;
+            service_account::validate(registry, review, new, old).await?;
         }
         if registry.has_plugin(Plugin::OwnerReferencesPermissionEnforcement) {
             Box::pin(owners::validate(registry, review, new, old)).await?;

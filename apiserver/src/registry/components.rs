@@ -38,6 +38,7 @@ impl Registry {
             items,
             continue_token: None,
             remaining: None,
+            shard: None,
         })
     }
 

@@ -26,7 +26,7 @@ use crate::http::verb::Verb;
 use crate::registry::admission::dynamic::Attributes;
 use crate::registry::admission::{Operation, Review, protection};
 use crate::storage::cache::Item;
-use crate::storage::{Committed, Exemption, Txn};
+use crate::storage::{Committed, Exemption, Revision, Txn};
 
 /// How many objects a `deletecollection` request deletes concurrently.
 const CONCURRENT_MAX: usize = 64;
@@ -211,9 +211,9 @@ impl Registry {
             let marked_bytes = marked.as_ref().map(|_| current.json_length());
             let txn = txn.recording(self.recorder(context, target).delete(&old, marked_bytes));
             match (self.store.commit(&txn.exempt(exemption)).await?, marked) {
-                (Committed::Applied(_), None) => {
+                (Committed::Applied(revision), None) => {
                     self.delete_endpoints_of(context, target).await;
-                    return Ok(removed(target, &current, old, context.now));
+                    return Ok(removed(target, old, revision, context.now));
                 }
                 (Committed::Applied(revision), Some(own)) => {
                     let marked = own.applied(revision)?;
@@ -554,22 +554,24 @@ fn without_grace(mut object: Value, now: Timestamp) -> Value {
     object
 }
 
-/// The response after an object was removed; `last` is its final state.
-fn removed(target: &Target, item: &Arc<Item>, last: Value, now: Timestamp) -> Reply {
+/// The response after an object was removed. `last` is its final state, and `revision` is the revision of the removal.
+fn removed(target: &Target, mut last: Value, revision: Revision, now: Timestamp) -> Reply {
+    meta::set_revision(&mut last, Some(revision));
     if is_graceful(target, &last) {
         // An object of a kind with graceful deletion is returned as if it had first been marked as terminating.
         return Reply::value(without_grace(last, now));
     }
     if target.descriptor.returns_deleted_object() {
-        return Reply::item(Arc::clone(item));
+        return Reply::value(last);
     }
-    Reply::status(Status::success(Some(Details {
+    let details = Details {
         name: target.name.clone(),
         group: target.descriptor.group().to_owned(),
         kind: target.descriptor.resource().to_owned(),
-        uid: item.uid().to_owned(),
+        uid: meta::uid(&last).to_owned(),
         ..Details::default()
-    })))
+    };
+    Reply::status(Status::success(Some(details)).with_revision(Some(revision)))
 }
 
 fn dry(
@@ -580,7 +582,7 @@ fn dry(
     now: Timestamp,
 ) -> Reply {
     match plan_deletion {
-        Deletion::Remove => removed(target, current, old, now),
+        Deletion::Remove => removed(target, old, current.revision, now),
         Deletion::Mark(new) => Reply::value(new),
         Deletion::Pending => Reply::item(Arc::clone(current)),
     }

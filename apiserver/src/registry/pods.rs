@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use corten_api::features::Feature;
 use corten_api::json::Get;
-use corten_api::kinds::core::pod::binding::bind as apply;
+use corten_api::kinds::core::pod::binding::{bind as apply, validate_bound, validate_metadata};
 use corten_api::kinds::policy::eviction::ignores_budgets;
 use corten_api::meta;
 use corten_api::rules::json::is_ready;
@@ -65,6 +65,7 @@ impl Registry {
         let pod = Target::of("", "pods", &target.namespace, name)?;
         let node = node.to_owned();
         self.admission.admit_binding(self, &node, &mut binding);
+        validate_metadata(&binding, self.caches().level())?;
         let review = Review {
             context,
             target,
@@ -84,13 +85,15 @@ impl Registry {
         let mut compute = |old: &Value| {
             let mut new = old.clone();
             apply(&mut new, &binding, context.now).map_err(|error| conflict(error.to_string()))?;
+            validate_bound(&new, old, &binding, self.caches().level())?;
             let revision = meta::resource_version(&binding).to_owned();
             meta::metadata_mut(&mut new).insert("resourceVersion".to_owned(), revision.into());
             Ok(new)
         };
-        self.modify(context, &pod, Part::Internal, &mut compute)
+        let bound = self
+            .modify(context, &pod, Part::Internal, &mut compute)
             .await?;
-        Ok(Reply::status(Status::success(None)).created())
+        Ok(success(&bound))
     }
 
     /// `pods/eviction`: deletes a pod if its disruption budget allows it.
@@ -150,7 +153,7 @@ impl Registry {
             (Err(status), Some(budget)) if status.is(&Reason::Conflict) => {
                 Err(being_processed(budget))
             }
-            (ended, _) => ended.map(|()| Reply::status(Status::success(None)).created()),
+            (ended, _) => ended.map(|deleted| success(&deleted)),
         }
     }
 
@@ -159,11 +162,11 @@ impl Registry {
         context: &Context,
         pod: &Target,
         mut options: DeleteOptions,
-    ) -> Result<(), Status> {
+    ) -> Result<Reply, Status> {
         if !(context.dry_run || options.dry_run) {
             self.mark_evicted(context, pod, &mut options).await?;
         }
-        self.delete(context, pod, &options).await.map(drop)
+        self.delete(context, pod, &options).await
     }
 
     /// Sets the `DisruptionTarget` condition, by which a Job can distinguish an eviction from a failure.
@@ -235,6 +238,11 @@ impl Registry {
         self.modify_batched(&budget.named(""), Arc::new(change))
             .await
     }
+}
+
+/// The response to a binding or an eviction. It has the revision of `pod`, which is the result of the write to the pod.
+fn success(pod: &Reply) -> Reply {
+    Reply::status(Status::success(None).with_revision(pod.revision())).created()
 }
 
 fn take_disruption(budget: &mut Value, pod: &Value, now: jiff::Timestamp) -> Result<bool, Status> {

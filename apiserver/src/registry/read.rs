@@ -8,10 +8,13 @@
 
 use std::sync::Arc;
 
+use corten_api::features::Feature;
 use corten_api::field::{FieldError, Path};
-use corten_api::selector::{FieldSelector, LabelSelector};
+use corten_api::meta::GroupKind;
+use corten_api::selector::{FieldSelector, LabelSelector, ShardSelector};
 use corten_api::status::Status;
 use corten_api::strategy::Fields;
+use corten_syntax::quote::quote;
 
 use super::continue_token::Token;
 use super::{Registry, Reply, Target, embedded};
@@ -32,6 +35,7 @@ pub enum RevisionMatch {
 pub struct ListOptions {
     pub label_selector: String,
     pub field_selector: String,
+    pub shard_selector: String,
     /// The maximum number of objects in one page of the list. 0 means no limit.
     pub limit: i64,
     /// If set, a page of a list with a `limit` also ends once its objects have this many bytes of JSON.
@@ -47,6 +51,7 @@ pub struct ListOptions {
 pub struct WatchOptions {
     pub label_selector: String,
     pub field_selector: String,
+    pub shard_selector: String,
     pub resource_version: Option<String>,
     pub resource_version_match: Option<RevisionMatch>,
     pub send_initial_events: Option<bool>,
@@ -62,6 +67,8 @@ pub struct List {
     pub continue_token: Option<String>,
     /// The number of objects that remain after this page, for `remainingItemCount`. `None` if it is not known.
     pub remaining: Option<i64>,
+    /// The shard selector that was applied. A client learns from its absence that the server has ignored its selector.
+    pub shard: Option<Arc<ShardSelector>>,
 }
 
 /// How many objects a list matches against its selectors before it yields to the list throttle. This takes about 0.05
@@ -115,8 +122,9 @@ impl Registry {
             return self.component(target).await;
         }
         let cache = self.cache(target)?;
-        self.wait_for_version(resource_version.unwrap_or(""))
-            .await?;
+        let resource_version = resource_version.unwrap_or("");
+        check_get(target, resource_version)?;
+        self.wait_for_version(resource_version).await?;
         if cache.is_loading() {
             let stored = Box::pin(self.store.get(&target.store_key())).await?;
             return self.decode_stored(target, stored);
@@ -140,13 +148,14 @@ impl Registry {
         target: &Target,
         options: &ListOptions,
     ) -> Result<List, Status> {
-        let selection = selection(target, &options.label_selector, &options.field_selector)?;
+        let mut selection = selection(target, &options.label_selector, &options.field_selector)?;
         embedded::check_selector(&self.embedding, target, &selection.fields)?;
         if target.descriptor.is_virtual() {
             return self.components(target, &selection).await;
         }
         let cache = self.cache(target)?;
         check_list(options)?;
+        selection.shard = self.shard(&options.shard_selector)?;
         let given = options.resource_version.as_deref().unwrap_or("");
         let token = match options.continue_token.as_str() {
             "" => None,
@@ -220,6 +229,7 @@ impl Registry {
                 .and_equals("metadata.name", target.name.as_str());
         }
         check_watch(options)?;
+        selection.shard = self.shard(&options.shard_selector)?;
         let given = options.resource_version.as_deref().unwrap_or("");
         let state = match (options.send_initial_events, given) {
             (Some(initial), _) => initial,
@@ -247,6 +257,17 @@ impl Registry {
         }
         // A clone has no spare capacity, and a cluster has about one watch for each pod.
         Ok(Watch::open(cache, selection.clone(), start, observed)?)
+    }
+
+    /// Parses the `shardSelector` of a request. At an API level without sharded lists, the parameter is ignored.
+    fn shard(&self, selector: &str) -> Result<Option<Arc<ShardSelector>>, Status> {
+        if selector.is_empty() || !Feature::ShardedListAndWatch.is_on(self.caches.level()) {
+            return Ok(None);
+        }
+        match ShardSelector::parse(selector) {
+            Ok(shard) => Ok(Some(Arc::new(shard))),
+            Err(error) => Err(Status::bad_request(error.to_string())),
+        }
     }
 
     /// Waits until the watch cache has reached `resource_version`. An empty string means the store's latest revision,
@@ -422,6 +443,7 @@ impl Page<'_> {
             items,
             continue_token,
             remaining: exact.then(|| i64::try_from(following).unwrap_or(i64::MAX)),
+            shard: self.selection.shard.clone(),
         }
     }
 
@@ -478,12 +500,36 @@ pub(super) fn selection(target: &Target, labels: &str, fields: &str) -> Result<S
         namespace,
         labels,
         fields,
+        shard: None,
     })
 }
 
 fn parse(resource_version: &str) -> Result<Revision, Status> {
     Revision::parse(resource_version)
         .map_err(|error| Status::bad_request(format!("resourceVersion: {error}")))
+}
+
+/// Refuses a malformed `resourceVersion` of a get as upstream's storage layer does, which quotes Go's number parser and
+/// names the resource in place of the kind (`k8s.io/apiserver/pkg/storage/errors/storage.go`).
+fn check_get(target: &Target, resource_version: &str) -> Result<(), Status> {
+    if resource_version.is_empty() || Revision::parse(resource_version).is_ok() {
+        return Ok(());
+    }
+    let why = if resource_version.bytes().all(|byte| byte.is_ascii_digit()) {
+        "value out of range"
+    } else {
+        "invalid syntax"
+    };
+    let detail = format!(
+        "strconv.ParseUint: parsing {}: {why}",
+        quote(resource_version)
+    );
+    let error = FieldError::invalid(&Path::new("resourceVersion"), resource_version, detail);
+    let kind = GroupKind::new(
+        target.descriptor.group().to_owned(),
+        target.descriptor.resource().to_owned(),
+    );
+    Err(Status::invalid(&kind, &target.name, &[error]))
 }
 
 fn check_list(options: &ListOptions) -> Result<(), Status> {
@@ -528,6 +574,6 @@ fn check_watch(options: &WatchOptions) -> Result<(), Status> {
 }
 
 fn invalid_options(field: &str, why: &str) -> Status {
-    let kind = corten_api::meta::GroupKind::new("meta.k8s.io", "ListOptions");
+    let kind = GroupKind::new("meta.k8s.io", "ListOptions");
     Status::invalid(&kind, "", &[FieldError::forbidden(&Path::new(field), why)])
 }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use corten_api::meta::{self, Revision};
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -54,6 +55,15 @@ impl Reply {
     pub fn warn(mut self, warnings: Vec<String>) -> Self {
         self.warnings.extend(warnings);
         self
+    }
+
+    /// The `resourceVersion` of the object or Status, if it has one.
+    pub(super) fn revision(&self) -> Option<Revision> {
+        match &self.content {
+            Content::Item(item) => Some(item.revision),
+            Content::Value(value) => meta::revision(value),
+            Content::Status(status) => status.revision,
+        }
     }
 
     /// The object as a JSON value, whatever form it has.

@@ -302,18 +302,22 @@ impl Registry {
         current: &Arc<Item>,
         last: Value,
     ) -> Result<Attempt, Status> {
+        let mut revision = current.revision;
         if !context.dry_run {
             let stored = current.value();
             let plan = self.plan_allocations(target, Some(&stored), None)?;
             let txn = Txn::delete(&target.store_key(), current.revision).and(plan.txn);
             let txn = txn.recording(self.recorder(context, target).delete(&stored, None));
-            if let Committed::Refused(mut states) = self.store.commit(&txn).await? {
-                return Ok(Attempt::Conflict(states.swap_remove(0)));
-            }
+            revision = match self.store.commit(&txn).await? {
+                Committed::Applied(removal) => removal,
+                Committed::Refused(mut states) => {
+                    return Ok(Attempt::Conflict(states.swap_remove(0)));
+                }
+            };
             self.delete_endpoints_of(context, target).await;
         }
         let descriptor = &self.cache(target)?.descriptor;
-        let item = Item::from_value(descriptor, &target.key(), last, current.revision)?;
+        let item = Item::from_value(descriptor, &target.key(), last, revision)?;
         Ok(Attempt::Done(Reply::item(Arc::new(item))))
     }
 }

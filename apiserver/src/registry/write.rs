@@ -126,6 +126,7 @@ impl Write<'_> {
         if !self.is_unchanged_apply(&object) {
             let strategy = self.target.descriptor.strategy();
             strategy.default_changes(&mut object, old.unwrap_or(&Value::Null));
+            strategy.default_for_level(&mut object, old.unwrap_or(&Value::Null), level);
         }
         self.normalize(&mut object);
 

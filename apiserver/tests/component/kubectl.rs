@@ -93,7 +93,7 @@ fn write_kubeconfig(api: &Api, user: &str) {
 async fn kubectl_shows_server_information_and_resources() {
     let cluster = Cluster::start().await;
     let version = cluster.ok("admin", "version -o json").await;
-    assert!(version.contains("v1.37.0+corten."), "{version}");
+    assert!(version.contains("v1.38.0+corten."), "{version}");
     let resources = cluster.ok("admin", "api-resources").await;
     for line in [
         "pods",

@@ -73,8 +73,8 @@ async fn signs_of_37(api: &Api) -> Vec<(&'static str, bool)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_the_latest_level_and_no_flag_lowers_it() {
     let store = corten_store_services::memory::channel();
-    assert_eq!(level(&start(&store, None).await).await, "37");
-    assert_eq!(level(&start(&store, Some(ApiLevel::V35)).await).await, "37");
+    assert_eq!(level(&start(&store, None).await).await, "38");
+    assert_eq!(level(&start(&store, Some(ApiLevel::V35)).await).await, "38");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,6 +84,8 @@ async fn a_cluster_without_a_stored_level_stays_at_35_until_it_is_raised() {
     put(&store, "/registry/namespaces/kube-system", namespace).await;
     assert_eq!(level(&start(&store, None).await).await, "35");
     assert_eq!(level(&start(&store, Some(ApiLevel::V37)).await).await, "37");
+    assert_eq!(level(&start(&store, None).await).await, "37");
+    assert_eq!(level(&start(&store, Some(ApiLevel::V38)).await).await, "38");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +139,7 @@ async fn new_kinds_and_fields_appear_without_a_restart() {
         .r#type()
         != pb::watch_reply::Type::Added
     {}
-    until("all show level 37", async || {
+    until("all show the kinds and fields of level 37", async || {
         signs_of_37(&api)
             .await
             .iter()
@@ -145,6 +147,23 @@ async fn new_kinds_and_fields_appear_without_a_restart() {
             .then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_selector_is_ignored_until_the_level_is_38() {
+    let store = corten_store_services::memory::channel();
+    let api = start(&store, Some(ApiLevel::V37)).await;
+    api.ready().await;
+    let path = "/api/v1/namespaces?shardSelector=nonsense";
+    let ignored = api.rest("admin", "GET", path, None).await;
+    assert_eq!(ignored.code, 200);
+    assert!(ignored.json()["metadata"]["shardInfo"].is_null());
+
+    corten_apiserver::raise_api_level(store)
+        .await
+        .expect("raised");
+    api.registry.caches().wait_fresh().await.expect("observed");
+    assert_eq!(api.rest("admin", "GET", path, None).await.code, 400);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,7 +182,7 @@ async fn a_server_refuses_the_level_of_a_newer_release() {
         .await;
     assert_eq!(
         refused.json()["message"],
-        r#"this release serves the API levels 35 and 37, not "99""#
+        r#"this release serves the API levels 35, 37 and 38, not "99""#
     );
     assert_ne!(
         api.admin.handle("/readyz", None).expect("known").status(),

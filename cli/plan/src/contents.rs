@@ -124,13 +124,11 @@ impl Contents {
         })
     }
 
-    /// The minor version of Kubernetes that the cluster serves. Some vendors write it as `34+`.
+    /// The minor version of Kubernetes that the cluster serves, which is the emulated one if its API server names that.
+    /// Some vendors write it as `34+`.
     pub(crate) fn minor(&self) -> Option<u32> {
-        self.version
-            .text("minor")
-            .trim_end_matches('+')
-            .parse()
-            .ok()
+        let number = |field| self.version.text(field).trim_end_matches('+').parse().ok();
+        number("emulationMinor").or_else(|| number("minor"))
     }
 
     /// The API level of a copy: the lowest that has all of the cluster's version, or else the latest.

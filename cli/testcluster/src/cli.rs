@@ -87,8 +87,8 @@ struct NewCluster {
     /// commas. Defaults to $CORTEN_TEST_WITH, then to what the saved state has, then to nothing.
     #[arg(long, value_name = "LIST")]
     with: Option<With>,
-    /// The version of the Kubernetes API: 1.35 or 1.37. Defaults to $CORTEN_TEST_VERSION, then to that of the saved
-    /// state, then to 1.37.
+    /// The version of the Kubernetes API: 1.35, 1.37 or 1.38. Defaults to $CORTEN_TEST_VERSION, then to that of the
+    /// saved state, then to 1.38.
     #[arg(long, value_name = "VERSION", value_parser = version::parse)]
     kubernetes_version: Option<ApiLevel>,
     /// Start with the state in this file, which `run --save` or `save` has written.

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::keys::{CONFIG_DIGESTS, LAST_APPLIED};
+use corten_api::rules::keys::{
+    CONFIG_DIGESTS, GROUP_TEMPLATE_NAME, LAST_APPLIED, PARENT_COMPOSITE_POD_GROUP, WORKLOAD_NAME,
+};
 use corten_client::events::EventKind;
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Plan};
@@ -24,6 +26,9 @@ pub(super) fn is_copied(key: &str) -> bool {
             | HISTORY
             | DESIRED
             | MAX
+            | WORKLOAD_NAME
+            | GROUP_TEMPLATE_NAME
+            | PARENT_COMPOSITE_POD_GROUP
             | "deprecated.deployment.rollback.to"
     )
 }

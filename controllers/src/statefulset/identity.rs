@@ -19,18 +19,18 @@ const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 /// The label that holds the name of the ControllerRevision from which a StatefulSet pod was created.
 const REVISION_LABEL: &str = "controller-revision-hash";
 
-/// Splits a pod's name into the StatefulSet's name and the digits of the ordinal. `None` if the name does not end in
-/// `-` and a number.
-fn split(pod: &Pod) -> Option<(&str, &str)> {
+/// Splits a pod's name into the StatefulSet's name and the ordinal. `None` if the name does not end in `-` and a number
+/// as the controller writes it. Otherwise `web-01` and `web-1` would have the same ordinal.
+fn split(pod: &Pod) -> Option<(&str, i32)> {
     let name = pod.metadata.name.as_deref()?;
     let (parent, number) = name.rsplit_once('-')?;
-    let numeric = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
-    numeric.then_some((parent, number))
+    let is_canonical = number == "0" || !number.starts_with(['0', '+']);
+    is_canonical.then_some((parent, number.parse().ok()?))
 }
 
 /// The ordinal in a pod's name; none in a name that has no number, or one too large.
 pub(super) fn ordinal(pod: &Pod) -> Option<i32> {
-    split(pod)?.1.parse().ok()
+    split(pod).map(|(_, ordinal)| ordinal)
 }
 
 /// Whether the pod's name is the StatefulSet's name followed by `-` and a number.

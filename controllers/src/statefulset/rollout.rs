@@ -1,7 +1,9 @@
 //! Plans a StatefulSet's pods in this order: desired replicas, scale-down, rolling update. `OrderedReady` stops at the
-//! first pod that it must wait for; `Parallel` does not wait. Pure.
+//! first pod that it must wait for; `Parallel` does not wait. With the strategy `Recreate`, all of that waits until the
+//! pods of old revisions are gone. Pure.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
@@ -13,7 +15,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 
-use super::{Claims, View, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
+use super::{
+    Claims, UpdateStrategy, View, identity, min_ready_seconds, name_of, retention, storage,
+    update_strategy,
+};
 use crate::history::{self, data};
 use crate::rejections::Delayed;
 
@@ -121,6 +126,10 @@ impl<'a> Rollout<'a> {
     /// Plans all creations, repairs and deletions of the StatefulSet's pods. Returns how many pods the rolling update
     /// deletes because they are out of date.
     pub(super) fn run(&self, plan: &mut Plan) -> i32 {
+        let strategy = update_strategy(self.set);
+        if strategy == UpdateStrategy::Recreate && self.delete_old(plan) == Next::Wait {
+            return 0;
+        }
         plan.begin_group();
         for (ordinal, pod) in &self.replicas {
             let next = match pod {
@@ -142,11 +151,32 @@ impl<'a> Rollout<'a> {
                 return 0;
             }
         }
-        if is_rolling(self.set) {
+        if strategy == UpdateStrategy::RollingUpdate {
             self.replace_outdated(plan)
         } else {
             0
         }
+    }
+
+    /// Deletes all pods of old revisions at once, whatever the pod management policy is. The StatefulSet must wait as
+    /// long as such a pod exists, even if that pod is terminating.
+    fn delete_old(&self, plan: &mut Plan) -> Next {
+        let desired = self.replicas.values().flatten();
+        let pods = desired.chain(self.condemned.iter().map(|(_, pod)| pod));
+        let mut next = Next::GoOn;
+        for pod in pods.filter(|pod| identity::revision(pod) != self.update.name) {
+            next = Next::Wait;
+            if plan.is_full() {
+                break;
+            }
+            plan.begin_group();
+            // The garbage collector deletes the claims that a pod owns, so their owners must be right before it goes.
+            retention::enforce(self.set, pod, self.claims, plan);
+            if !is_deleting(pod) {
+                self.delete(pod, plan);
+            }
+        }
+        next
     }
 
     /// Whether planning must stop after the pod just handled, because the plan is full or an `OrderedReady` StatefulSet
@@ -293,7 +323,7 @@ impl<'a> Rollout<'a> {
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let keeps = match rolling {
             Some(rolling) => rolling.partition.unwrap_or(0),
-            None if is_rolling(self.set) => {
+            None if update_strategy(self.set) == UpdateStrategy::RollingUpdate => {
                 let status = self.set.status.as_ref();
                 status.and_then(|s| s.current_replicas).unwrap_or(0)
             }
@@ -341,13 +371,15 @@ impl<'a> Rollout<'a> {
         let strategy = self.set.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or(0);
-        let total = i32::try_from(identity::ordinals(self.set).len()).unwrap_or(i32::MAX);
+        let first = identity::start(self.set).saturating_add(partition);
+        // `maxUnavailable` applies only to the ordinals from the partition upwards.
+        let updated = first..identity::ordinals(self.set).end;
+        let total = i32::try_from(updated.len()).unwrap_or(i32::MAX);
         let allowed = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         // Allow at least one unavailable pod. A small `maxUnavailable` percentage may round down to zero, which would
         // stall the rollout.
         let allowed = allowed.map_or(1, |allowed| scaled(allowed, total, false).max(1));
-        let first = identity::start(self.set).saturating_add(partition);
-        let outdated = self.outdated_within(usize::try_from(allowed).unwrap_or(1), first);
+        let outdated = self.outdated_within(usize::try_from(allowed).unwrap_or(1), updated);
         for pod in &outdated {
             if !self.ordered {
                 plan.begin_group();
@@ -364,17 +396,19 @@ impl<'a> Rollout<'a> {
             && !rules::pod::is_terminal(pod)
     }
 
-    /// Selects the outdated pods to replace from the ordinal `first` upwards, so that at most `allowed` pods are
+    /// Selects the outdated pods to replace among `ordinals`, so that at most `allowed` of those ordinals are
     /// unavailable at once. Outdated pods that are already unavailable are all selected, because replacing them costs
     /// no availability and waiting for them may never end.
-    fn outdated_within(&self, allowed: usize, first: i32) -> Vec<&'a Arc<Pod>> {
-        let highest_first = self.replicas.range(first..).rev();
+    fn outdated_within(&self, allowed: usize, ordinals: Range<i32>) -> Vec<&'a Arc<Pod>> {
+        let highest_first = self.replicas.range(ordinals.start..).rev();
         let (mut broken, mut available): (Vec<_>, Vec<_>) = highest_first
             .filter_map(|(_, pod)| pod.filter(|pod| self.is_outdated(pod)))
             .partition(|pod| self.is_unavailable(pod));
-        let is_down = |pod: &&Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
-        let later = identity::ordinals(self.set).len() - self.replicas.len();
-        let down = self.replicas.values().filter(is_down).count() + later;
+        let up = self
+            .replicas
+            .range(ordinals.start..)
+            .filter(|(_, pod)| pod.is_some_and(|pod| !self.is_unavailable(pod)));
+        let down = ordinals.len() - up.count();
 
         available.truncate(allowed.saturating_sub(down));
         broken.append(&mut available);

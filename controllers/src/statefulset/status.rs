@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use corten_api::rules::{self, PodPhase};
+use corten_api::rules::{self, ConditionStatus, PodPhase, conditions};
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetStatus};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::{identity, min_ready_seconds, replicas};
+use super::{UpdateStrategy, identity, min_ready_seconds, replicas, update_strategy};
 use crate::history::Versioned;
 use crate::pods;
+
+/// The type of the condition that reports an update with the strategy `Recreate`.
+const PROGRESSING: &str = "Progressing";
 
 /// Plans a status update if needed. `replaced` is the number of current-revision pods that this plan deletes. Requeues
 /// for pods that are waiting for `minReadySeconds`.
@@ -27,10 +31,9 @@ pub(super) fn update(
         plan.requeue(wait);
     }
     let wanted = compute(set, pods, revisions, replaced, now);
-    let same = set
-        .status
-        .as_ref()
-        .is_some_and(|status| numbers(status) == numbers(&wanted));
+    let same = set.status.as_ref().is_some_and(|status| {
+        numbers(status) == numbers(&wanted) && status.conditions == wanted.conditions
+    });
     if !same {
         let changed = StatefulSet {
             status: Some(wanted),
@@ -79,12 +82,13 @@ fn compute(
     let ready = count(&is_ready);
     let updated = count(&|pod| is_of(pod, update));
     let mut of_current = (count(&|pod| is_of(pod, current)) - replaced).max(0);
+    let is_complete = [updated, ready, total] == [replicas(set); 3];
+    let mut all_conditions = set.status.as_ref().and_then(|s| s.conditions.clone());
+    if let Some(condition) = progressing(set, pods, (current, update), is_complete, now) {
+        conditions::set(all_conditions.get_or_insert_default(), condition);
+    }
     let mut current = current;
-    let wanted = replicas(set);
-    if [updated, ready, total]
-        .iter()
-        .all(|number| *number == wanted)
-    {
+    if is_complete {
         // The rollout is complete: the update revision becomes the current one.
         (current, of_current) = (update, updated);
     }
@@ -94,7 +98,7 @@ fn compute(
             is_ready(pod) && rules::pod::is_available(pod, min_ready, now)
         })),
         collision_count: Some(set.collisions()),
-        conditions: set.status.as_ref().and_then(|s| s.conditions.clone()),
+        conditions: all_conditions,
         current_replicas: some(of_current),
         current_revision: Some(current.to_owned()),
         observed_generation: set.metadata.generation,
@@ -103,4 +107,44 @@ fn compute(
         update_revision: Some(update.to_owned()),
         updated_replicas: some(updated),
     }
+}
+
+/// The condition `Progressing` of a StatefulSet with the strategy `Recreate`, or `None` if its conditions stay as they
+/// are. A StatefulSet that has never been updated does not get the condition.
+fn progressing(
+    set: &StatefulSet,
+    pods: &[Arc<Pod>],
+    (current, update): (&str, &str),
+    is_complete: bool,
+    now: Timestamp,
+) -> Option<StatefulSetCondition> {
+    if update_strategy(set) != UpdateStrategy::Recreate {
+        return None;
+    }
+    let is_live = set.metadata.deletion_timestamp.is_none();
+    let has_old_pods = is_live && pods.iter().any(|pod| identity::revision(pod) != update);
+    let is_updating = is_live && current != update;
+    let stored = set.status.as_ref().and_then(|s| s.conditions.as_ref());
+    let is_reported = conditions::find(stored.into_iter().flatten(), PROGRESSING).is_some();
+    let in_progress = |message| (ConditionStatus::True, "RecreateInProgress", message);
+    let (status, reason, message) = if is_complete && (is_updating || is_reported) {
+        (
+            ConditionStatus::False,
+            "RecreateCompleted",
+            "All pods recreated successfully",
+        )
+    } else if has_old_pods {
+        in_progress("Deleting old revision pods")
+    } else if is_updating {
+        in_progress("Waiting for new-revision pods to be created")
+    } else {
+        return None;
+    };
+    Some(StatefulSetCondition {
+        type_: Some(PROGRESSING.to_owned()),
+        status: Some(status.to_string()),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(Time(now)),
+    })
 }

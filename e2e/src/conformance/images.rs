@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::image::Recipe;
 
 /// The image that most tests use.
-const AGNHOST: &str = "e2e-test-images/agnhost:2.66.1";
+const AGNHOST: &str = "e2e-test-images/agnhost:2.68.0";
 
 /// The registry from which upstream's suite pulls its images.
 pub(super) const UPSTREAM: &str = "registry.k8s.io";
@@ -48,8 +48,8 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
             ..Recipe::default()
         },
     ));
-    all.push((test("busybox:1.37.0-2"), busybox(programs)));
-    all.push((test("resource-consumer:1.14"), consumer(programs)));
+    all.push((test("busybox:1.38.0-1"), busybox(programs)));
+    all.push((test("resource-consumer:1.15.0"), consumer(programs)));
     all.push((
         test("regression-issue-74839:1.5"),
         Recipe {
@@ -65,12 +65,14 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
     for tag in ["nginx:1.27.0-2", "nginx:1.28.0-2"] {
         all.push((test(tag), nginx()));
     }
-    for name in ["kitten", "nautilus"] {
-        all.push((test(&format!("{name}:1.8")), picture_server(programs, name)));
-    }
+    all.push((test("kitten:1.10"), picture_server(programs, "kitten")));
+    all.push((
+        test("nautilus:1.10.0"),
+        picture_server(programs, "nautilus"),
+    ));
     let mut nobody = agnhost(programs);
     nobody.user = "1234".to_owned();
-    all.push((test("nonroot:1.5"), nobody));
+    all.push((test("nonroot:1.6.0"), nobody));
     all.push((
         test("nonewprivs:1.4"),
         Recipe {
@@ -78,12 +80,6 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
             setuid: vec![program(programs, "nonewprivs", "usr/local/bin/nnp")],
             ..Recipe::default()
         },
-    ));
-    let mut conntrack = shell();
-    conntrack.programs.push("/usr/sbin/conntrack");
-    all.push((
-        "build-image/distroless-iptables:v0.9.9".to_owned(),
-        conntrack,
     ));
     let mut names = shell();
     names.programs.extend([
@@ -206,12 +202,12 @@ fn consumer(programs: &Path) -> Recipe {
 /// dynamic resource allocation use the driver's image too.
 fn storage_drivers(programs: &Path) -> [(String, Recipe); 6] {
     let versions = [
-        ("csi-attacher", "v4.12.0"),
-        ("csi-node-driver-registrar", "v2.17.0"),
-        ("csi-provisioner", "v6.3.0"),
-        ("csi-resizer", "v2.2.0"),
-        ("csi-snapshotter", "v8.6.0"),
-        ("hostpathplugin", "v1.17.1"),
+        ("csi-attacher", "v4.13.0"),
+        ("csi-node-driver-registrar", "v2.18.0"),
+        ("csi-provisioner", "v6.4.0"),
+        ("csi-resizer", "v2.3.0"),
+        ("csi-snapshotter", "v8.7.0"),
+        ("hostpathplugin", "v1.19.0"),
     ];
     versions.map(|(name, version)| {
         let recipe = Recipe {
@@ -236,8 +232,8 @@ fn aggregated_server(programs: &Path) -> [(String, Recipe); 2] {
         ..shell()
     };
     [
-        ("e2e-test-images/sample-apiserver:1.29.2".to_owned(), server),
-        ("etcd:3.7.0-0".to_owned(), etcd),
+        ("e2e-test-images/sample-apiserver:1.33.8".to_owned(), server),
+        ("etcd:3.7.3-0".to_owned(), etcd),
     ]
 }
 

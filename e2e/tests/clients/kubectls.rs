@@ -9,7 +9,7 @@ use corten_e2e::wait::until;
 
 use super::{client, has, said};
 
-const VERSIONS: &[&str] = &["1.35", "1.36"];
+const VERSIONS: &[&str] = &["1.36", "1.37"];
 
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     let files = cluster.dir().join("kubectls");
@@ -47,7 +47,7 @@ fn verbs(cluster: &Cluster, version: &str, folder: &str) -> Result<()> {
         &kubectl(&["version"])?,
         &[
             &format!("Client Version: v{version}."),
-            "Server Version: v1.37",
+            "Server Version: v1.38",
         ],
     )?;
     has(

@@ -18,7 +18,7 @@ fn assets_dir(home: &Path) -> PathBuf {
         "x86_64" => "amd64",
         _ => "arm64",
     };
-    home.join(format!("k8s/1.37.0-linux-{architecture}"))
+    home.join(format!("k8s/1.38.0-linux-{architecture}"))
 }
 
 /// Creates an empty directory beside the test logs.

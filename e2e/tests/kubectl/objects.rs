@@ -20,7 +20,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
 
 fn discover(cluster: &Cluster) -> Result<()> {
     step("version, api-resources, api-versions, explain");
-    has(&cluster.kubectl(&["version"])?, &["Server Version: v1.37"])?;
+    has(&cluster.kubectl(&["version"])?, &["Server Version: v1.38"])?;
     has(
         &cluster.kubectl(&["api-resources"])?,
         &[

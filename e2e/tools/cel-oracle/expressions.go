@@ -4,10 +4,10 @@ import (
 	"encoding/json"
 	"strconv"
 
-	"github.com/google/cel-go/cel"
-	"github.com/google/cel-go/common/types"
-	"github.com/google/cel-go/common/types/ref"
-	"github.com/google/cel-go/common/types/traits"
+	"cel.dev/cel-go/cel"
+	"cel.dev/cel-go/common/types"
+	"cel.dev/cel-go/common/types/ref"
+	"cel.dev/cel-go/common/types/traits"
 	v1 "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	"k8s.io/apiextensions-apiserver/pkg/apiserver/schema"
 	rules "k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel"
@@ -20,7 +20,7 @@ import (
 
 // evaluate gives each expression's type, estimated cost, actual cost and value, as far as it gets.
 func evaluate(structural *schema.Structural, self any, expressions []string) []map[string]any {
-	base := environment.MustBaseEnvSet(version.MajorMinor(1, 36))
+	base := environment.MustBaseEnvSet(version.MajorMinor(1, 37))
 	declared := model.SchemaDeclType(structural, false).MaybeAssignTypeName("selfType")
 	set, err := base.Extend(environment.VersionedOptions{
 		IntroducedVersion: version.MajorMinor(1, 0),

@@ -140,7 +140,7 @@ impl Project {
             // On a busy machine, upstream needs more than envtest's default of 20 seconds to start.
             .env("KUBEBUILDER_CONTROLPLANE_START_TIMEOUT", "3m")
             // Karpenter skips the tests that are too new for this version.
-            .env("K8S_VERSION", "1.37.x")
+            .env("K8S_VERSION", "1.38.x")
             // With this variable, Cluster API asks the API server for an audit log, as it does in its own CI.
             .env("ARTIFACTS", root.join("artifacts"))
             .stdout(log.try_clone()?)

@@ -144,24 +144,18 @@ fn run_skipped_filters(Question { objects, pod, .. }: &mut Question) {
 }
 
 /// Rewrites the selectors of the pod's `DoNotSchedule` topology spread constraints so that they match only the pods
-/// that are counted for spreading. Terminating pods are excluded, and an empty selector is changed to match nothing.
+/// that are counted for spreading. That excludes terminating pods.
 fn deselect_uncounted_pods(Question { objects, pod, .. }: &mut Question) {
     let mut constraints = items(&objects.pod(pod)["spec"]["topologySpreadConstraints"]).to_vec();
     if constraints.is_empty() {
         return;
     }
-    let labels = objects.pod(pod)["metadata"]["labels"].clone();
     for constraint in constraints
         .iter_mut()
         .filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule")
     {
-        let has_keys = items(&constraint["matchLabelKeys"])
-            .iter()
-            .any(|key| !labels[text(key)].is_null());
         let selector = &mut constraint["labelSelector"];
-        if !has_keys && [json!({}), json!({"matchLabels": {}})].contains(selector) {
-            selector.take();
-        } else if !selector.is_null() {
+        if !selector.is_null() {
             push(
                 &mut selector["matchExpressions"],
                 json!({"key": "terminating", "operator": "DoesNotExist"}),

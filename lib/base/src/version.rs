@@ -26,9 +26,9 @@ pub fn long() -> &'static str {
     &TEXT
 }
 
-/// The Kubernetes version whose API Corten implements: `v1.37.0`, with Corten's version as build metadata.
+/// The Kubernetes version whose API Corten implements: `v1.38.0`, with Corten's version as build metadata.
 pub fn kubernetes() -> &'static str {
-    static TEXT: LazyLock<String> = LazyLock::new(|| format!("v1.37.0+corten.{}", version()));
+    static TEXT: LazyLock<String> = LazyLock::new(|| format!("v1.38.0+corten.{}", version()));
     &TEXT
 }
 

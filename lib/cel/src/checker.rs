@@ -2,6 +2,7 @@
 //! Invariant: it accepts what cel-go accepts in Kubernetes' environment, with the same result type.
 
 mod literals;
+mod suggest;
 mod unify;
 
 use std::sync::Arc;
@@ -139,7 +140,7 @@ impl Checker<'_> {
         let types: Vec<&Type> = args.iter().map(|arg| &arg.ty).collect();
         match &mut expr.kind {
             Kind::Constant(value) => Ok(Type::named(value.type_name()).unwrap_or(Type::Dyn)),
-            Kind::Ident(name) => Err(undeclared(name, offset)),
+            Kind::Ident(name) => Err(undeclared(name, self.env, offset)),
             Kind::Select { key, access, .. } => self.select(types[0], key, *access, offset),
             Kind::Index(Access::Optional) => self.operator("_[?_]", &types, offset),
             Kind::Index(_) => self.operator("_[_]", &types, offset),
@@ -219,7 +220,7 @@ impl Checker<'_> {
 
     fn call(&mut self, call: &mut Call, args: &[&Type], offset: usize) -> Checked {
         if !self.env.has_function(&call.name) {
-            return Err(undeclared(&call.name, offset));
+            return Err(undeclared(&call.name, self.env, offset));
         }
         let (ty, overloads) = self.overloads(&call.name, call.has_receiver, args, offset)?;
         call.overloads = overloads;
@@ -310,11 +311,8 @@ impl Checker<'_> {
     }
 }
 
-fn undeclared(name: &str, offset: usize) -> Issue {
-    Issue::new(
-        offset,
-        format!("undeclared reference to '{name}' (in container '')"),
-    )
+fn undeclared(name: &str, env: &Env, offset: usize) -> Issue {
+    Issue::undeclared(offset, name, &suggest::similar(name, env))
 }
 
 fn undefined_field(name: &str, offset: usize) -> Issue {

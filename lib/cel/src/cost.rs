@@ -83,6 +83,10 @@ pub(crate) enum Cost {
     Transform,
     /// The function visits every value that is nested in its first argument.
     Traverse,
+    /// The cost of `includes`, whose receiver may be a list or a single value.
+    Includes,
+    /// The function returns a part of a URL. The field says by which factor escaping can make that part longer.
+    UrlPart(u8),
     Replace,
     Split,
     Join,

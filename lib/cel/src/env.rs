@@ -129,6 +129,15 @@ impl Env {
             && (self.mutation_types || !name.starts_with("jsonpatch."))
     }
 
+    /// The names of all variables and functions. A name may occur several times.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        let mut names = Vec::from_iter(self.variables.keys().map(String::as_str));
+        for name in library::names().filter(|name| self.has_function(name)) {
+            names.push(name);
+        }
+        names
+    }
+
     pub(crate) fn named_type(&self, name: &str) -> Option<Type> {
         match name.split('.').next() {
             Some("Object") if self.mutation_types => Some(Type::open_object(name)),

@@ -30,7 +30,7 @@ pub enum EvalError {
 #[derive(Debug)]
 pub(crate) struct Issue {
     offset: usize,
-    message: String,
+    pub(crate) message: String,
 }
 
 impl Issue {
@@ -39,6 +39,16 @@ impl Issue {
             offset,
             message: message.into(),
         }
+    }
+
+    /// The error for a variable, function or type that the environment does not have. It suggests the names in
+    /// `similar`.
+    pub(crate) fn undeclared(offset: usize, name: &str, similar: &[&str]) -> Self {
+        let mut message = format!("undeclared reference to '{name}'");
+        if !similar.is_empty() {
+            message += &format!(" (did you mean '{}'?)", similar.join("' or '"));
+        }
+        Issue { offset, message }
     }
 
     pub(crate) fn locate(self, source: &str) -> CompileError {

@@ -146,30 +146,33 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         }
     }
 
-    /// Evaluates the operands of a call and applies the function. The call is charged even when an operand failed, as
-    /// in cel-go.
+    /// Evaluates the operands of a call and applies the function. The first operand that fails ends the call. Such a
+    /// call costs nothing, except that cel-go still charges for `==` and `!=`.
     fn call(&mut self, call: &Call, operands: &'p [Expr]) -> Result<Value<'a>> {
         let mut values = Vec::with_capacity(operands.len());
-        let mut error = None;
         for operand in operands {
-            values.push(catch(self.eval(operand))?.unwrap_or_else(|failure| {
-                error.get_or_insert(failure);
-                Value::Null
-            }));
+            match catch(self.eval(operand))? {
+                Ok(value) => values.push(value),
+                Err(failure) => {
+                    if matches!(&*call.name, "_==_" | "_!=_") {
+                        values.resize(operands.len(), Value::Null);
+                        self.charge(call, &values)?;
+                    }
+                    return Err(failure);
+                }
+            }
         }
-        self.apply(call, &values, error)
+        self.charge(call, &values)?;
+        self.apply(call, &values)
     }
 
-    fn apply(
-        &mut self,
-        call: &Call,
-        values: &[Value<'a>],
-        error: Option<EvalError>,
-    ) -> Result<Value<'a>> {
+    fn charge(&mut self, call: &Call, values: &[Value<'a>]) -> Result<()> {
         self.meter.visit(values.iter().map(Value::byte_len).sum())?;
         let cost = actual::of(call, values, &mut self.meter)?;
-        self.meter.charge(cost)?;
-        error.map_or(Ok(()), Err)?;
+        self.meter.charge(cost)
+    }
+
+    fn apply(&mut self, call: &Call, values: &[Value<'a>]) -> Result<Value<'a>> {
         let overload = match &call.overloads[..] {
             [only] => only,
             several => several

@@ -78,8 +78,7 @@ pub(crate) struct Args<'c, 'a> {
 pub(crate) fn overloads(name: &str) -> &'static [Overload] {
     static BY_NAME: LazyLock<HashMap<&str, Vec<Overload>>> = LazyLock::new(|| {
         let mut by_name: HashMap<_, Vec<_>> = HashMap::new();
-        let constructors = formats::FORMATS.iter().map(|format| &format.constructor);
-        for function in LIBRARIES.into_iter().flatten().chain(constructors) {
+        for function in functions() {
             by_name
                 .entry(function.name)
                 .or_default()
@@ -88,6 +87,16 @@ pub(crate) fn overloads(name: &str) -> &'static [Overload] {
         by_name
     });
     BY_NAME.get(name).map_or(&[], Vec::as_slice)
+}
+
+/// The names of all functions and operators. A name may occur several times.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    functions().map(|function| function.name)
+}
+
+fn functions() -> impl Iterator<Item = &'static Function> {
+    let constructors = formats::FORMATS.iter().map(|format| &format.constructor);
+    LIBRARIES.into_iter().flatten().chain(constructors)
 }
 
 const fn function(name: &'static str, signatures: &'static str, run: Implementation) -> Function {

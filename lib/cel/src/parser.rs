@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use self::lexer::{Class, Token};
 use crate::ast::{Access, Expr, Kind};
-use crate::error::Issue;
+use crate::error::{CompileError, Issue};
 
 /// The maximum length of an expression's source in code points, which is cel-go's limit.
 const SOURCE_MAX: usize = 100_000;
@@ -360,6 +360,19 @@ pub fn has_escaped_field(source: &str) -> bool {
     source.contains('`')
         && source.chars().count() <= SOURCE_MAX
         && lexer::tokens(source).is_ok_and(|all| all.iter().any(is_escaped))
+}
+
+/// The error that `source` would get in an environment without the method `name`. `None` if `source` does not call that
+/// method.
+pub fn refuse_method(source: &str, name: &str) -> Option<CompileError> {
+    if !source.contains(name) || source.chars().count() > SOURCE_MAX {
+        return None;
+    }
+    let tokens = lexer::tokens(source).ok()?;
+    let call = tokens
+        .windows(3)
+        .find(|window| window.iter().map(|token| token.text).eq([".", name, "("]))?;
+    Some(Issue::undeclared(call[2].offset, name, &[]).locate(source))
 }
 
 fn precedence(symbol: &str) -> Option<u8> {

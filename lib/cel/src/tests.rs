@@ -260,3 +260,59 @@ fn the_text_that_a_function_parses_or_searches_for_counts_as_work() {
     };
     assert_eq!([10, 200].map(is_cheap), [true, false]);
 }
+
+#[test]
+fn includes_searches_a_list_and_compares_any_other_value() {
+    for (source, expected) in [
+        ("[1, 2].includes(2)", true),
+        ("[1, 2].includes('2')", false),
+        ("[1].includes([1])", false),
+        ("'ab'.includes('ab')", true),
+        ("'ab'.includes('a')", false),
+    ] {
+        assert_eq!(closed(source), Ok(json!(expected)), "{source}");
+    }
+}
+
+#[test]
+fn only_a_call_of_a_method_is_refused() {
+    let refusal = refuse_method("[1].includes(1)", "includes").unwrap();
+    let expected = "ERROR: <input>:1:13: undeclared reference to 'includes'\n";
+    assert!(refusal.to_string().starts_with(expected), "{refusal}");
+    for source in ["a.includes", "'.includes(' == a"] {
+        assert_eq!(refuse_method(source, "includes"), None, "{source}");
+    }
+}
+
+#[test]
+fn an_undeclared_name_gets_the_most_similar_names_as_suggestions() {
+    let env = Env::new().variable("object", Decl::dynamic());
+    for (source, expected) in [
+        ("x", "'x'\n"),
+        ("ojbect", "'ojbect' (did you mean 'object'?)\n"),
+        ("[1].mix()", "'mix' (did you mean 'max' or 'min'?)\n"),
+        ("'a'.starts()", "'starts' (did you mean 'startsWith'?)\n"),
+    ] {
+        let error = env.compile(source).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn estimates_follow_the_sizes_of_urls_types_and_dynamic_values() {
+    let env = Env::new()
+        .variable("text", Decl::string().with_max_size(100))
+        .variable("any", Decl::dynamic().with_max_size(64));
+    for (source, expected) in [
+        ("url(text).getHost().contains('a')", 22),
+        ("url(text).getEscapedPath().contains('a')", 42),
+        ("type(any) == type(text)", 5),
+        ("any.includes(1)", 65),
+        ("any.field", 2),
+        ("has((true ? any : any).field)", 1),
+        ("has((true ? any : dyn(any)).field)", 3),
+    ] {
+        let program = env.compile(source).unwrap();
+        assert_eq!(program.estimated_cost(), expected, "{source}");
+    }
+}

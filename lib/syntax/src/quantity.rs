@@ -136,6 +136,15 @@ impl Quantity {
         })
     }
 
+    /// Whether the quantity is greater than the exact product of `a` and `b`. The signs of all three are ignored.
+    pub fn exceeds_product(self, a: Quantity, b: Quantity) -> bool {
+        let product = |x: i128, y: i128| {
+            let (low, high) = x.unsigned_abs().carrying_mul(y.unsigned_abs(), 0);
+            (high, low)
+        };
+        product(self.nanos, NANO) > product(a.nanos, b.nanos)
+    }
+
     /// The quantity as a float, for ratios.
     #[expect(clippy::cast_precision_loss, reason = "a ratio does not need more")]
     pub fn as_f64(self) -> f64 {
@@ -185,23 +194,27 @@ impl Quantity {
         const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
         let mut number = self.nanos / NANO;
         let mut power = 0;
-        while number % 1024 == 0 && power + 1 < SUFFIXES.len() {
+        while number % 1024 == 0 {
             number /= 1024;
             power += 1;
         }
-        write!(f, "{number}{}", SUFFIXES[power])
+        match SUFFIXES.get(power) {
+            Some(suffix) => write!(f, "{number}{suffix}"),
+            None => self.write_decimal(Format::DecimalExponent, f),
+        }
     }
 
-    fn write_decimal(self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Writes the quantity with a decimal suffix. An exponent is written if `format` asks for one, or if the value is
+    /// beyond the largest suffix.
+    fn write_decimal(self, format: Format, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SUFFIXES: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
-        let exponential = self.format == Format::DecimalExponent;
         let mut number = self.nanos;
         let mut power = 0;
-        while number % 1000 == 0 && (exponential || power + 1 < SUFFIXES.len()) {
+        while number % 1000 == 0 {
             number /= 1000;
             power += 1;
         }
-        if exponential {
+        if format == Format::DecimalExponent || power >= SUFFIXES.len() {
             let exponent = i32::try_from(power).expect("39 digits have few thousands") * 3 - 9;
             return if exponent == 0 {
                 write!(f, "{number}")
@@ -238,7 +251,7 @@ impl fmt::Display for Quantity {
         if binary {
             self.write_binary(f)
         } else {
-            self.write_decimal(f)
+            self.write_decimal(self.format, f)
         }
     }
 }

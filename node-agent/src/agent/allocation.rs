@@ -206,16 +206,20 @@ fn keep(context: &NodeContext, pod: &Pod, allocation: &Allocation) -> bool {
     written.is_ok()
 }
 
-/// The sort key for pending pod resizes. Resizes that do not grow come first, and the rest is ordered by priority, QoS
-/// class and waiting time.
-type Rank = (bool, Reverse<i32>, bool, Duration);
+/// The sort key for pending pod resizes. Resizes that do not grow come first, and the rest is ordered by priority,
+/// preemption policy, QoS class and waiting time. A pod that never preempts comes later, so that it does not take the
+/// room that the scheduler has freed for another pod.
+type Rank = (bool, Reverse<i32>, bool, bool, Duration);
 
 fn rank(admitted: &AdmittedPod) -> Rank {
     let pod = &admitted.pod;
-    let priority = pod.spec.as_ref().and_then(|spec| spec.priority);
+    let spec = pod.spec.as_ref();
+    let priority = spec.and_then(|spec| spec.priority);
+    let policy = spec.and_then(|spec| spec.preemption_policy.as_deref());
     (
         grows(&admitted.allocation.onto(pod), pod),
         Reverse(priority.unwrap_or(0)),
+        policy == Some("Never"),
         QosClass::of(pod) != QosClass::Guaranteed,
         admitted.since,
     )
@@ -256,12 +260,16 @@ mod tests {
             resources.limits = resources.requests.clone();
         }
         guaranteed.pod = Arc::new(pod);
+        let mut never_preempts = admitted("300m", 5, 0);
+        let spec = Arc::make_mut(&mut never_preempts.pod).spec.as_mut();
+        spec.expect("a spec").preemption_policy = Some("Never".to_owned());
         let order = [
             admitted("100m", 0, 9), // shrinks
             admitted("300m", 7, 9),
             guaranteed,
             admitted("300m", 5, 1),
             admitted("300m", 5, 2),
+            never_preempts,
             admitted("300m", 0, 0),
         ];
         let ranks: Vec<Rank> = order.iter().map(rank).collect();

@@ -19,7 +19,8 @@ pub mod selinux;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    Pod, ResourceRequirements, SecurityContext, VolumeDevice, VolumeMount,
+    EmptyDirVolumeSource, Pod, ResourceRequirements, SecurityContext, Volume, VolumeDevice,
+    VolumeMount,
 };
 
 /// Fields that containers of all kinds have, borrowed from the pod.
@@ -75,6 +76,18 @@ pub fn unused_volumes(pod: &Pod) -> BTreeSet<String> {
         }
     }
     unused.into_iter().cloned().collect()
+}
+
+/// The pod's `emptyDir` volumes with the medium `Memory`.
+pub fn volumes_in_memory(pod: &Pod) -> impl Iterator<Item = (&Volume, &EmptyDirVolumeSource)> {
+    let volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter_map(|volume| {
+        let source = volume.empty_dir.as_ref()?;
+        (source.medium.as_deref() == Some("Memory")).then_some((volume, source))
+    })
 }
 
 /// A part of the OCI configuration with nothing set. The library's `Default` is an example container instead, with a host

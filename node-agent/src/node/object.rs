@@ -32,10 +32,12 @@ const IMAGES_MAX: usize = 50;
 const IMAGE_NAMES_MAX: usize = 5;
 /// The Node's `status.declaredFeatures`, sorted as the API requires. A cluster at API level 35 drops the field. After
 /// an upgrade, the periodic status report restores it.
-const FEATURES: [&str; 4] = [
+const FEATURES: [&str; 6] = [
+    node_features::OPTIONAL_DEVICE_OPERATIONS,
     node_features::WEBSOCKETS,
     node_features::POD_LEVEL_RESIZE,
     node_features::INIT_CONTAINER_RESIZE,
+    node_features::VOLUME_RESIZE,
     node_features::RESTART_ALL,
 ];
 
@@ -130,7 +132,7 @@ fn image(record: &ImageRecord) -> ContainerImage {
 fn node_info(reporter: &NodeReporter) -> NodeSystemInfo {
     let (kernel, os) = host::kernel_and_os();
     let (machine, system, boot) = host::machine_ids();
-    let version = format!("v1.37.0+corten-{}", corten_base::version::version());
+    let version = format!("v1.38.0+corten-{}", corten_base::version::version());
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: boot,

@@ -92,6 +92,8 @@ pub struct StartFailure {
 pub struct RunImage {
     pub reference: String,
     pub id: String,
+    /// The name of the signal that stops the run. The container's spec can override the image's signal.
+    pub stop_signal: Option<String>,
 }
 
 /// The state of a container.
@@ -355,6 +357,7 @@ impl ContainerMachine {
                 .as_ref()
                 .map(|image| image.image_id.clone())
                 .unwrap_or_default(),
+            stop_signal: super::stop_signal::name(self),
         });
     }
 

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::cgroup::GroupLimits;
 use crate::container::spec::resources::group_of;
+use crate::container::spec::volumes_in_memory;
 
 /// The reason of the [`RESIZE_IN_PROGRESS`] condition when an attempt to resize has failed.
 pub const ERROR: &str = "Error";
@@ -21,7 +22,11 @@ pub const ERROR: &str = "Error";
 /// container names. No container has an empty name, so an agent of release 0.1 ignores this entry.
 const POD_LEVEL: &str = "";
 
-/// The allocated resources of a pod and, by name, of its containers.
+/// The prefix of the keys under which an [`Allocation`] stores the `sizeLimit` of each volume in memory, as a memory
+/// limit. No container's name has a slash, so agents of earlier releases ignore these entries.
+const VOLUME_PREFIX: &str = "volume/";
+
+/// The allocated resources of a pod and, by name, of its containers and its volumes in memory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Allocation(BTreeMap<String, ResourceRequirements>);
 
@@ -38,7 +43,15 @@ impl Allocation {
             |it: &Container| (it.name.clone(), it.resources.clone().unwrap_or_default());
         let own = pod.spec.as_ref().and_then(|spec| spec.resources.clone());
         let own = (POD_LEVEL.to_owned(), own.unwrap_or_default());
-        Self(sized.map(allocated).chain([own]).collect())
+        let volumes = volumes_in_memory(pod).map(|(volume, source)| {
+            let limit = source.size_limit.clone();
+            let resources = ResourceRequirements {
+                limits: limit.map(|limit| BTreeMap::from([("memory".to_owned(), limit)])),
+                ..ResourceRequirements::default()
+            };
+            (format!("{VOLUME_PREFIX}{}", volume.name), resources)
+        });
+        Self(sized.map(allocated).chain([own]).chain(volumes).collect())
     }
 
     /// Returns the pod with its resources replaced by this allocation. Returns the same `Arc` if nothing differs.
@@ -55,6 +68,14 @@ impl Allocation {
             for container in spec.containers.iter_mut().chain(init) {
                 if let Some(allocated) = self.0.get(&container.name) {
                     container.resources = Some(allocated.clone());
+                }
+            }
+            for volume in spec.volumes.iter_mut().flatten() {
+                if let Some(source) = &mut volume.empty_dir
+                    && let Some(allocated) = self.0.get(&format!("{VOLUME_PREFIX}{}", volume.name))
+                {
+                    let limits = allocated.limits.as_ref();
+                    source.size_limit = limits.and_then(|limits| limits.get("memory")).cloned();
                 }
             }
         }
@@ -294,6 +315,25 @@ mod tests {
             serde_json::from_str::<Allocation>(&text).expect("itself"),
             allocated
         );
+    }
+
+    #[test]
+    fn the_allocation_overrides_the_desired_size_of_a_volume_in_memory() {
+        let sized = |limit: Option<&str>| -> Arc<Pod> {
+            let volume = json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": limit}});
+            let pod = json!({"spec": {"containers": [], "volumes": [volume]}});
+            Arc::new(serde_json::from_value(pod).expect("a pod"))
+        };
+        for (allocated, desired) in [
+            (Some("1Mi"), Some("2Mi")),
+            (Some("1Mi"), None),
+            (None, Some("1Mi")),
+        ] {
+            let checkpoint = json!(Allocation::of(&sized(allocated)));
+            let allocation: Allocation = serde_json::from_value(checkpoint).expect("a checkpoint");
+            assert_ne!(allocation, Allocation::of(&sized(desired)));
+            assert_eq!(allocation.onto(&sized(desired)), sized(allocated));
+        }
     }
 
     #[test]

@@ -6,13 +6,17 @@ use corten_base::tasks::{self, TaskKind};
 use corten_base::tls::{LenientClose, unverified_client_config};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
+use hyper::client::conn::{http1, http2};
+use hyper::rt::Executor;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
+
+use super::KUBERNETES_VERSION;
+use super::executor::ScopedExecutor;
 
 /// The number of requests in one HTTP probe that follows redirects.
 ///
@@ -25,6 +29,8 @@ const REDIRECTS_MAX: usize = 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) https: bool,
+    /// Whether the request uses HTTP/2 without TLS and without negotiation. Never set together with `https`.
+    pub(super) h2c: bool,
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) path: String,
@@ -46,11 +52,7 @@ pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 impl Request {
     pub(super) fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        super::authority(&self.host, self.port)
     }
 
     /// The request's URL, for error messages.
@@ -85,6 +87,7 @@ impl Request {
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         Some(Self {
             https,
+            h2c: self.h2c && !https,
             host: uri.host()?.trim_matches(['[', ']']).to_owned(),
             port: uri.port_u16().unwrap_or(if https { 443 } else { 80 }),
             path: path.to_owned(),
@@ -151,6 +154,9 @@ fn is_not_tls(error: &Failure) -> bool {
 
 async fn fetch(request: &Request) -> Result<HttpResponse, Failure> {
     let tcp = TcpStream::connect((request.host.as_str(), request.port)).await?;
+    if request.h2c {
+        return Box::pin(exchange_h2c(tcp, request)).await;
+    }
     if !request.https {
         return exchange(tcp, request).await;
     }
@@ -183,27 +189,53 @@ where
             let _ = connection.await;
         },
     ));
-    let mut builder = http::Request::get(target(&request.path));
-    let has = |name: &str| {
-        request
-            .headers
-            .iter()
-            .any(|(known, _)| known.eq_ignore_ascii_case(name))
+    let sent = sender.send_request(message(request)?);
+    read(sent.await?).await
+}
+
+async fn exchange_h2c(stream: TcpStream, request: &Request) -> Result<HttpResponse, Failure> {
+    stream.set_nodelay(true)?;
+    let (executor, _guard) = ScopedExecutor::with_guard();
+    let handshake = http2::handshake::<_, _, Empty<Bytes>>(executor.clone(), TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await?;
+    executor.execute(async move {
+        let _ = connection.await;
+    });
+    let sent = sender.send_request(message(request)?);
+    read(sent.await?).await
+}
+
+/// The HTTP message for `request`, with a default for each usual header that the request does not set.
+fn message(request: &Request) -> Result<http::Request<Empty<Bytes>>, http::Error> {
+    let header = |name: &str| {
+        let mut headers = request.headers.iter();
+        let found = headers.find(|(known, _)| known.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| value.clone())
     };
-    if !has("host") {
-        builder = builder.header("host", request.authority());
+    let host = header("host").unwrap_or_else(|| request.authority());
+    let path = target(&request.path);
+    // HTTP/2 has no `Host` header, and sends the authority of the URI in its place.
+    let mut builder = if request.h2c {
+        let uri = http::Uri::builder().scheme("http").authority(host);
+        http::Request::get(uri.path_and_query(path).build()?)
+    } else {
+        http::Request::get(path).header("host", host)
+    };
+    if header("user-agent").is_none() {
+        builder = builder.header(
+            "user-agent",
+            format!("{}/{KUBERNETES_VERSION}", request.agent),
+        );
     }
-    if !has("user-agent") {
-        builder = builder.header("user-agent", format!("{}/1.37", request.agent));
-    }
-    if !has("accept") {
+    if header("accept").is_none() {
         builder = builder.header("accept", "*/*");
     }
     for (name, value) in &request.headers {
-        builder = builder.header(name.as_str(), value.as_str());
+        if !name.eq_ignore_ascii_case("host") {
+            builder = builder.header(name.as_str(), value.as_str());
+        }
     }
-    let sent = sender.send_request(builder.body(Empty::<Bytes>::new())?);
-    read(sent.await?).await
+    builder.body(Empty::new())
 }
 
 async fn read(response: http::Response<Incoming>) -> Result<HttpResponse, Failure> {
@@ -246,6 +278,7 @@ mod tests {
     fn where_redirects_lead() {
         let from = Request {
             https: false,
+            h2c: false,
             host: "10.0.0.1".to_owned(),
             port: 8080,
             path: "/a/b?x=1".to_owned(),
@@ -280,6 +313,7 @@ mod tests {
         let header = |name: &str| (name.to_owned(), "x".to_owned());
         let request = Request {
             https: true,
+            h2c: false,
             host: "127.0.0.1".to_owned(),
             port,
             path: "/hook".to_owned(),
@@ -306,10 +340,43 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_h2c_request_reaches_a_server_that_speaks_only_http2() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
+        let request = Request {
+            https: false,
+            h2c: true,
+            host: "127.0.0.1".to_owned(),
+            port: listener.local_addr().expect("an address").port(),
+            path: "/ready".to_owned(),
+            headers: vec![("Host".to_owned(), "shop".to_owned())],
+            agent: "kube-probe",
+        };
+        let service = hyper::service::service_fn(|seen: http::Request<Incoming>| async move {
+            assert_eq!(seen.uri().to_string(), "http://shop/ready");
+            assert_eq!(seen.headers()["user-agent"], "kube-probe/1.38");
+            http::Response::builder()
+                .status(204)
+                .body(Empty::<Bytes>::new())
+        });
+        // The server ends only when the probe has closed its connection.
+        let serve = async {
+            let (client, _) = listener.accept().await.expect("a client");
+            let server =
+                hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+            let _ = server.serve_connection(TokioIo::new(client), service).await;
+        };
+        let ((), response) = tokio::join!(Box::pin(serve), Box::pin(get(&request)));
+        assert_eq!(response.expect("a response").status, 204);
+    }
+
+    #[tokio::test]
     async fn a_request_that_is_dropped_closes_its_connection() {
         use tokio::io::AsyncReadExt;
         let request = Request {
             https: false,
+            h2c: false,
             host: "pod".to_owned(),
             port: 80,
             path: "/".to_owned(),

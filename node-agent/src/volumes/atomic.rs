@@ -5,12 +5,12 @@
 //! Invariant: no link is followed and only regular files are opened, because a directory that is mounted into a
 //! container, even read-only, may hold entries that the agent did not make.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::fs::{self, Permissions};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{PermissionsExt, fchown, symlink};
+use std::os::unix::fs::{PermissionsExt, fchown, lchown, symlink};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, Stat, mkdirat, openat};
@@ -172,24 +172,28 @@ impl tree::Visitor for FilesLeft {
 }
 
 /// Creates the user-visible names in a volume, as symbolic links through `..data` for each top-level entry of `files`.
+/// A link belongs to the owner of the file that it leads to, or of the last file in the directory that it leads to.
 /// Removes the links of entries that are gone.
 fn links(dir: &Path, files: &BTreeMap<String, File>) -> io::Result<()> {
-    let tops: BTreeSet<&str> = files
-        .keys()
-        .filter_map(|path| path.split('/').next())
+    let tops: BTreeMap<&str, Option<u32>> = files
+        .iter()
+        .filter_map(|(path, file)| Some((path.split('/').next()?, file.owner)))
         .collect();
-    for top in &tops {
+    for (top, owner) in &tops {
         let link = dir.join(top);
         // A mount point may have taken the link's name. Such an entry is left alone, as upstream does
         // (`pkg/volume/util/atomic_writer.go`).
         if link.symlink_metadata().is_err() {
             symlink(Path::new(DATA).join(top), &link)?;
+            if owner.is_some() {
+                lchown(&link, *owner, None)?;
+            }
         }
     }
     for entry in fs::read_dir(dir)?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let ours = fs::read_link(entry.path()).is_ok_and(|target| target.starts_with(DATA));
-        if ours && !name.starts_with("..") && !tops.contains(name.as_str()) {
+        if ours && !name.starts_with("..") && !tops.contains_key(name.as_str()) {
             fs::remove_file(entry.path())?;
         }
     }

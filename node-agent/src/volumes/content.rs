@@ -37,6 +37,24 @@ pub(super) const PAGE_BYTES: usize = 4096;
 /// is less than a page, because it is charged again for each file below the directory.
 const DIRECTORY_BYTES: usize = 1024;
 
+/// The mode and the owner that a pod's spec gives to files. A volume sets defaults, which each of its items can override.
+#[derive(Clone, Copy, Default)]
+struct FileAccess {
+    mode: Option<i32>,
+    user: Option<i64>,
+}
+
+impl FileAccess {
+    fn new(mode: Option<i32>, user: Option<i64>) -> Self {
+        Self { mode, user }
+    }
+
+    /// These defaults, overridden by the `mode` and `user` of an item.
+    fn with(self, mode: Option<i32>, user: Option<i64>) -> Self {
+        Self::new(mode.or(self.mode), user.or(self.user))
+    }
+}
+
 /// The files of one volume.
 #[derive(Debug)]
 pub(super) struct Payload {
@@ -100,31 +118,24 @@ impl Reader<'_> {
                 name: map.name.clone(),
                 optional: map.optional,
             };
-            self.config_map(&projection, map.default_mode, payload)
-                .await?;
+            let access = FileAccess::new(map.default_mode, map.default_user);
+            self.config_map(&projection, access, payload).await?;
         } else if let Some(secret) = &volume.secret {
             let projection = SecretProjection {
                 items: secret.items.clone(),
                 name: secret.secret_name.clone().unwrap_or_default(),
                 optional: secret.optional,
             };
-            self.secret(&projection, secret.default_mode, payload)
-                .await?;
+            let access = FileAccess::new(secret.default_mode, secret.default_user);
+            self.secret(&projection, access, payload).await?;
         } else if let Some(downward) = &volume.downward_api {
-            self.downward(
-                downward.items.iter().flatten(),
-                downward.default_mode,
-                payload,
-            )?;
+            let access = FileAccess::new(downward.default_mode, downward.default_user);
+            self.downward(downward.items.iter().flatten(), access, payload)?;
         } else if let Some(projected) = &volume.projected {
+            let access = FileAccess::new(projected.default_mode, projected.default_user);
             for (index, source) in projected.sources.iter().flatten().enumerate() {
-                self.projection(
-                    (&volume.name, index),
-                    source,
-                    projected.default_mode,
-                    payload,
-                )
-                .await?;
+                self.projection((&volume.name, index), source, access, payload)
+                    .await?;
             }
         } else {
             return Ok(false);
@@ -136,34 +147,40 @@ impl Reader<'_> {
         &self,
         place: (&str, usize),
         source: &VolumeProjection,
-        mode: Option<i32>,
+        access: FileAccess,
         payload: &mut Payload,
     ) -> Result<(), SetupError> {
         if let Some(map) = &source.config_map {
-            self.config_map(map, mode, payload).await
+            self.config_map(map, access, payload).await
         } else if let Some(secret) = &source.secret {
-            self.secret(secret, mode, payload).await
+            self.secret(secret, access, payload).await
         } else if let Some(downward) = &source.downward_api {
-            self.downward(downward.items.iter().flatten(), mode, payload)
+            self.downward(downward.items.iter().flatten(), access, payload)
         } else if let Some(token) = &source.service_account_token {
             let content = self
                 .tokens
                 .get(self.source, self.request, place, token)
                 .await?;
             payload.sensitive = true;
-            self.insert_private(payload, &token.path, content, mode)
+            self.insert_private(payload, &token.path, content, access.with(None, token.user))
         } else if let Some(bundle) = &source.cluster_trust_bundle {
             let content = self
                 .certificates()?
                 .trust_anchors(self.request, bundle)
                 .await?;
-            self.insert_private(payload, &bundle.path, content, mode)
-        } else if source.pod_certificate.is_some() {
+            self.insert_private(
+                payload,
+                &bundle.path,
+                content,
+                access.with(None, bundle.user),
+            )
+        } else if let Some(certificate) = &source.pod_certificate {
+            let access = access.with(None, certificate.user);
             payload.sensitive = true;
             let files = Box::pin(self.certificates()?.credential(self.request, place)).await?;
-            files
-                .into_iter()
-                .try_for_each(|(path, content)| self.insert_private(payload, &path, content, mode))
+            files.into_iter().try_for_each(|(path, content)| {
+                self.insert_private(payload, &path, content, access)
+            })
         } else {
             // A source of a projected volume that has no field set is valid, and adds no files. The API server leaves
             // such an empty source behind when it drops the field of a disabled feature.
@@ -177,30 +194,27 @@ impl Reader<'_> {
         })
     }
 
-    /// Adds a token, trust bundle or certificate file to a projected volume's payload. If the pod's user or `fsGroup`
-    /// is known, the file gets mode 0600 and that owner. The group's mode bits are added when the file is written.
+    /// Adds a token, trust bundle or certificate file to a projected volume's payload. Unless `access` names an owner,
+    /// the file belongs to the pod's user. If an owner or an `fsGroup` is known, the file gets mode 0600. The group's
+    /// mode bits are added when the file is written.
     fn insert_private(
         &self,
         payload: &mut Payload,
         path: &str,
         content: String,
-        mode: Option<i32>,
+        access: FileAccess,
     ) -> Result<(), SetupError> {
-        let owner = fs_user(&self.request.pod);
-        let group = fs_group(&self.request.pod);
-        let is_private = owner.or(group).is_some();
-        let mode = if is_private { Some(0o600) } else { mode };
-        insert(payload, path, content.into_bytes(), mode)?;
-        if let Some(file) = payload.files.get_mut(&clean(path)) {
-            file.owner = owner;
-        }
-        Ok(())
+        let pod = &self.request.pod;
+        let user = access.user.or(fs_user(pod).map(i64::from));
+        let is_private = user.is_some() || fs_group(pod).is_some();
+        let access = access.with(is_private.then_some(0o600), user);
+        insert(payload, path, content.into_bytes(), access)
     }
 
     async fn config_map(
         &self,
         map: &ConfigMapProjection,
-        mode: Option<i32>,
+        access: FileAccess,
         payload: &mut Payload,
     ) -> Result<(), SetupError> {
         let namespace = &self.request.pod_ref.namespace;
@@ -228,7 +242,7 @@ impl Reader<'_> {
             },
             map.items.as_deref(),
             map.optional,
-            mode,
+            access,
             payload,
             missing,
         )
@@ -237,7 +251,7 @@ impl Reader<'_> {
     async fn secret(
         &self,
         secret: &SecretProjection,
-        mode: Option<i32>,
+        access: FileAccess,
         payload: &mut Payload,
     ) -> Result<(), SetupError> {
         payload.sensitive = true;
@@ -266,7 +280,7 @@ impl Reader<'_> {
             },
             secret.items.as_deref(),
             secret.optional,
-            mode,
+            access,
             payload,
             missing,
         )
@@ -275,7 +289,7 @@ impl Reader<'_> {
     fn downward<'a>(
         &self,
         items: impl Iterator<Item = &'a DownwardAPIVolumeFile>,
-        mode: Option<i32>,
+        access: FileAccess,
         payload: &mut Payload,
     ) -> Result<(), SetupError> {
         let facts = PodFacts {
@@ -300,7 +314,12 @@ impl Reader<'_> {
                 }
                 (None, None) => continue,
             };
-            insert(payload, &item.path, text.into_bytes(), item.mode.or(mode))?;
+            insert(
+                payload,
+                &item.path,
+                text.into_bytes(),
+                access.with(item.mode, item.user),
+            )?;
         }
         Ok(())
     }
@@ -343,18 +362,23 @@ fn select(
     data: Data<'_>,
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
-    mode: Option<i32>,
+    access: FileAccess,
     payload: &mut Payload,
     missing: impl Fn(&str) -> String,
 ) -> Result<(), SetupError> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return data
             .entries()
-            .try_for_each(|(key, content)| insert(payload, key, content.to_vec(), mode));
+            .try_for_each(|(key, content)| insert(payload, key, content.to_vec(), access));
     };
     for item in items {
         match data.get(&item.key) {
-            Some(content) => insert(payload, &item.path, content.to_vec(), item.mode.or(mode))?,
+            Some(content) => insert(
+                payload,
+                &item.path,
+                content.to_vec(),
+                access.with(item.mode, item.user),
+            )?,
             None if optional == Some(true) => {}
             None => return Err(SetupError::Invalid(missing(&item.key))),
         }
@@ -375,7 +399,7 @@ fn insert(
     payload: &mut Payload,
     path: &str,
     content: Vec<u8>,
-    mode: Option<i32>,
+    access: FileAccess,
 ) -> Result<(), SetupError> {
     let cleaned = clean(path);
     let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
@@ -399,11 +423,11 @@ fn insert(
             "the volume needs a larger turn".to_owned(),
         ));
     }
-    let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or_default() & 0o777;
+    let mode = u32::try_from(access.mode.unwrap_or(MODE_DEFAULT)).unwrap_or_default() & 0o777;
     let file = File {
         content,
         mode,
-        owner: None,
+        owner: access.user.and_then(|user| u32::try_from(user).ok()),
     };
     payload.files.insert(cleaned, file);
     Ok(())
@@ -416,8 +440,8 @@ mod tests {
     #[test]
     fn the_files_of_a_volume_have_a_common_size_limit() {
         let mut payload = Payload::within(POD_BYTES_MAX, None, POD_BYTES_MAX - 2 * PAGE_BYTES);
-        insert(&mut payload, "a", vec![0; 600], None).unwrap();
-        let error = insert(&mut payload, "b", Vec::new(), None).unwrap_err();
+        insert(&mut payload, "a", vec![0; 600], FileAccess::default()).unwrap();
+        let error = insert(&mut payload, "b", Vec::new(), FileAccess::default()).unwrap_err();
         assert!(error.to_string().contains("larger than 64 MiB"), "{error}");
     }
 
@@ -425,7 +449,13 @@ mod tests {
     fn a_full_config_map_with_thousands_of_keys_fits() {
         let mut payload = Payload::within(POD_BYTES_MAX, None, 0);
         for key in 0..8192 {
-            insert(&mut payload, &format!("a/{key}"), vec![0; 128], None).unwrap();
+            insert(
+                &mut payload,
+                &format!("a/{key}"),
+                vec![0; 128],
+                FileAccess::default(),
+            )
+            .unwrap();
         }
     }
 
@@ -433,11 +463,11 @@ mod tests {
     fn paths_are_cleaned_and_stay_in_the_volume() {
         let mut payload = Payload::within(POD_BYTES_MAX, None, 0);
         for path in ["./app.conf", "a//b", "c/./d/"] {
-            insert(&mut payload, path, Vec::new(), None).unwrap();
+            insert(&mut payload, path, Vec::new(), FileAccess::default()).unwrap();
         }
         for path in ["", ".", "/a", "a/../b", "./..data"] {
             assert!(
-                insert(&mut payload, path, Vec::new(), None).is_err(),
+                insert(&mut payload, path, Vec::new(), FileAccess::default()).is_err(),
                 "{path}"
             );
         }

@@ -1,32 +1,37 @@
 //! Creates `emptyDir` volumes: directories on the disk, in memory, or backed by huge pages. A medium that the host
-//! cannot provide is refused, and is never replaced by another medium.
+//! cannot provide is refused, and is never replaced by another medium. A volume in memory can be resized while in use.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 
 use corten_api::quote::quote;
 use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, ResourceRequirements};
+use nix::mount::MsFlags;
 
-use super::{Access, ensure_mounted, fs_group, make_once};
-use crate::container::spec::resources;
+use super::{Access, directory_of, ensure_mounted, fs_group, make_once, mount};
+use crate::container::spec::{resources, volumes_in_memory};
+use crate::host::mounts::is_file_system;
 use crate::traits::{SetupError, VolumeRequest};
 
 const HUGE_PAGES: &str = "HugePages";
 /// The prefix of the resource names for huge pages. The page size follows it, as in `hugepages-2Mi`.
 const HUGE_PAGES_RESOURCE: &str = "hugepages-";
 
-/// The memory limit and the huge page sizes of a pod, which constrain its `emptyDir` volumes.
+/// The available memory and the huge page sizes of a pod, which constrain its `emptyDir` volumes.
 pub(super) struct Limits {
-    memory_bytes: Option<i64>,
+    memory_bytes: Option<u64>,
     /// The sizes in bytes of the huge pages that the pod or its containers request.
     page_sizes: BTreeSet<i64>,
 }
 
 impl Limits {
     pub(super) fn of(request: &VolumeRequest) -> Self {
+        let node_bytes = request.node_allocatable.get("memory").copied();
         Self {
-            memory_bytes: resources::of_pod(&request.pod, None).memory_bytes,
+            memory_bytes: available_memory(&request.pod, node_bytes),
             page_sizes: page_sizes(&request.pod),
         }
     }
@@ -44,15 +49,17 @@ pub(super) fn prepare(
     if crate::host::mounts::is_mounted(dir) {
         return Ok(());
     }
-    let access = Access::of_empty_dir(fs_group(&request.pod));
+    let access = Access::of_empty_dir(source.mode, fs_group(&request.pod));
     let medium = source.medium.as_deref().unwrap_or("");
     match medium {
         "" => make_once(dir, access),
         "Memory" => {
-            // The volume gets the sticky bit, which a tmpfs has by default and which the kubelet leaves in place. Some
-            // programs accept no `/tmp` without it.
-            let mode = access.mode | 0o1000;
-            let size = memory_size(request, limits, source);
+            // A volume without a `mode` gets the sticky bit, which a tmpfs has by default and which the kubelet leaves
+            // in place. Some programs accept no `/tmp` without it.
+            let sticky = if source.mode.is_none() { 0o1000 } else { 0 };
+            let mode = access.mode | sticky;
+            let size =
+                memory_size(limits.memory_bytes, source).map(|bytes| format!("size={bytes}"));
             ensure_mounted(dir, "tmpfs", size, Access { mode, ..access })
         }
         _ if medium.starts_with(HUGE_PAGES) => {
@@ -67,21 +74,70 @@ pub(super) fn prepare(
     }
 }
 
-/// The tmpfs `size` option for an `emptyDir` in memory. The content counts as the pod's memory, so the `sizeLimit` is
-/// capped at the pod's memory limit and the node's allocatable memory.
-fn memory_size(
-    request: &VolumeRequest,
-    limits: &Limits,
-    source: &EmptyDirVolumeSource,
-) -> Option<String> {
-    let asked = source.size_limit.as_ref().map(|limit| &limit.0);
-    let sizes = [
-        request.node_allocatable.get("memory").copied(),
-        limits.memory_bytes,
-        asked.and_then(|limit| quantity::whole(limit)),
-    ];
-    let smallest = sizes.into_iter().flatten().filter(|bytes| *bytes > 0).min();
-    smallest.map(|bytes| format!("size={bytes}"))
+/// The direction in which a step of a pod's resize changes volumes.
+#[derive(Clone, Copy)]
+pub(crate) enum Direction {
+    Shrink,
+    Grow,
+}
+
+/// Gives the size that `pod` asks for to each of its mounted volumes in memory that must change in `direction` for it.
+/// `node_bytes` is the node's allocatable memory. The kernel refuses a size below what a volume holds.
+pub(crate) fn resize(
+    pod: &Pod,
+    pod_dir: &Path,
+    node_bytes: Option<i64>,
+    direction: Direction,
+) -> Result<(), SetupError> {
+    let available = available_memory(pod, node_bytes);
+    for (volume, source) in volumes_in_memory(pod) {
+        let dir = directory_of(pod_dir, volume);
+        if let Some(bytes) = memory_size(available, source)
+            && is_file_system(&dir)
+        {
+            let action = format!("failed to resize volume {} to {bytes} bytes", volume.name);
+            remount(&dir, bytes, direction).map_err(SetupError::host(action))?;
+        }
+    }
+    Ok(())
+}
+
+/// Sets the size of the tmpfs at `dir`, if that changes it in `direction`.
+fn remount(dir: &Path, bytes: u64, direction: Direction) -> io::Result<()> {
+    let found = rustix::fs::statvfs(dir)?;
+    let block_bytes = found.f_frsize.max(1);
+    let blocks = bytes.div_ceil(block_bytes);
+    let used_blocks = found.f_blocks.saturating_sub(found.f_bfree);
+    match (blocks.cmp(&found.f_blocks), direction) {
+        // The kernel's own error for a size below the usage is only "Invalid argument".
+        (Ordering::Less, Direction::Shrink) if blocks < used_blocks => Err(io::Error::other(
+            format!("it holds {} bytes", used_blocks * block_bytes),
+        )),
+        (Ordering::Less, Direction::Shrink) | (Ordering::Greater, Direction::Grow) => {
+            mount(dir, "tmpfs", MsFlags::MS_REMOUNT, &format!("size={bytes}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The smaller one of the pod's memory limit and the node's allocatable memory `node_bytes`.
+fn available_memory(pod: &Pod, node_bytes: Option<i64>) -> Option<u64> {
+    let sizes = [node_bytes, resources::of_pod(pod, None).memory_bytes];
+    sizes.into_iter().flatten().filter_map(positive).min()
+}
+
+/// The size in bytes of an `emptyDir` in memory. The content counts as the pod's memory, so the `sizeLimit` is capped at
+/// the memory that is `available` to the pod.
+fn memory_size(available: Option<u64>, source: &EmptyDirVolumeSource) -> Option<u64> {
+    let limit = source.size_limit.as_ref();
+    let asked = limit
+        .and_then(|limit| quantity::whole(&limit.0))
+        .and_then(positive);
+    available.into_iter().chain(asked).min()
+}
+
+fn positive(bytes: i64) -> Option<u64> {
+    u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)
 }
 
 fn page_sizes(pod: &Pod) -> BTreeSet<i64> {

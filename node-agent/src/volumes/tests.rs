@@ -253,6 +253,78 @@ async fn an_agent_restart_keeps_the_mode_that_a_pod_gave_its_empty_dir() {
     }
 }
 
+#[tokio::test]
+async fn an_empty_dir_has_its_mode_and_the_bits_that_fs_group_adds() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    for (mode, group, expected) in [
+        (0o750, None, 0o750),
+        (0o1777, None, 0o1777),
+        (0o1700, Some(2000), 0o3770),
+    ] {
+        let volumes = json!([
+            {"name": "disk", "emptyDir": {"mode": mode}},
+            {"name": "memory", "emptyDir": {"medium": "Memory", "mode": mode}},
+        ]);
+        let mut request = request(dir.path(), volumes);
+        let pod = Arc::make_mut(&mut request.pod);
+        pod.spec.as_mut().expect("spec").security_context =
+            serde_json::from_value(json!({"fsGroup": group})).expect("context");
+        let service = Volumes::new(Arc::new(Objects::default()));
+        for (name, volume) in service.setup(&request).await.expect("setup") {
+            let found = volume.host_path.metadata().expect("stat").permissions();
+            assert_eq!(found.mode() & 0o7777, expected, "{name}");
+        }
+        service
+            .teardown(&request.pod_ref, dir.path())
+            .await
+            .expect("teardown");
+    }
+}
+
+#[tokio::test]
+async fn a_file_and_its_link_belong_to_the_user_of_the_item_or_else_of_the_volume() {
+    use std::os::unix::fs::MetadataExt;
+    let dir = tempfile::tempdir().expect("temp dir");
+    let objects = Objects::default();
+    objects
+        .maps
+        .lock()
+        .insert("m".to_owned(), map(json!({"a": "1"})));
+    let items = json!([{"key": "a", "path": "own", "user": 7}, {"key": "a", "path": "plain"}]);
+    let sources = json!([
+        {"configMap": {"name": "m"}},
+        {"downwardAPI": {"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}, "user": 0}]}},
+        {"serviceAccountToken": {"path": "token", "user": 9}},
+    ]);
+    let volumes = json!([
+        {"name": "map", "configMap": {"name": "m", "defaultUser": 5, "items": items}},
+        {"name": "all", "projected": {"defaultUser": 6, "sources": sources}},
+    ]);
+    let request = request(dir.path(), volumes);
+    let service = Volumes::new(Arc::new(objects));
+    let prepared = service.setup(&request).await.expect("setup");
+    for (volume, name, user, mode) in [
+        ("map", "own", 7, 0o644),
+        ("map", "plain", 5, 0o644),
+        ("all", "a", 6, 0o644),
+        ("all", "name", 0, 0o644),
+        ("all", "token", 9, 0o600),
+    ] {
+        let path = prepared[volume].host_path.join(name);
+        let file = path.metadata().expect("a file");
+        assert_eq!((file.uid(), file.mode() & 0o777), (user, mode), "{name}");
+        assert_eq!(
+            path.symlink_metadata().expect("a link").uid(),
+            user,
+            "{name}"
+        );
+    }
+    service
+        .teardown(&request.pod_ref, dir.path())
+        .await
+        .expect("teardown");
+}
+
 /// Regression test: service account tokens used to have the same mode as the volume's other files, and to be owned by
 /// root.
 #[tokio::test]

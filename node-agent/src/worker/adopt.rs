@@ -38,7 +38,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
     adopt_sandbox(shared, machine).await;
     let sound = machine.sandbox == SetupState::Ready;
     if super::read_allocation(&shared.pod_dir()).is_some() {
-        machine.resize.invalidate_cgroup();
+        machine.resize.invalidate();
     }
     for container in &mut machine.containers {
         let Some(mut attempts) = runs.remove(container.name()) else {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::{Shared, cpus, file_systems, sandbox, start, subpath};
 use crate::container::spec::unused_volumes;
 use crate::pod::machine::SetupState;
-use crate::pod::{Action, Event, PodMachine};
+use crate::pod::{Action, Event, PodMachine, stop_signal};
 use crate::probes::{self, ProbeError, ProbeKind, ProbeOutcome};
 use crate::traits::{
     ImageError, ImageRequest, PodIps, PullPolicy, PullProgress, PullSecret, SetupError,
@@ -65,8 +65,8 @@ pub(super) fn perform(shared: &Arc<Shared>, machine: &PodMachine, action: Action
             );
         }
         Action::Terminate { container, id } => {
-            let image = machine.containers.iter().find(|c| c.name() == container);
-            let signal = start::stop_signal(image);
+            let found = machine.containers.iter().find(|c| c.name() == container);
+            let signal = found.map_or(stop_signal::DEFAULT, stop_signal::number);
             run_signal(shared, container, id, signal);
         }
         Action::Kill { container, id } => run_signal(shared, container, id, 9),

@@ -32,9 +32,8 @@ impl EnvFiles {
         }
     }
 
-    /// Reads the value that `selector` names from a file in the volume at `root`. Returns `None` if an optional key is
-    /// absent or empty. As with the kubelet, a missing file is an error even for an optional key
-    /// (`pkg/kubelet/kubelet_pods.go`). Blocks on file I/O.
+    /// Reads the value that `selector` names from a file in the volume at `root`. Returns `None` if the selector is
+    /// optional, and its key or its file is absent. Blocks on file I/O.
     pub(super) fn value(
         &mut self,
         root: &Path,
@@ -42,8 +41,14 @@ impl EnvFiles {
     ) -> Result<Option<String>, SpecError> {
         let FileKeySelector { key, path, .. } = selector;
         let place = format!("{path:?} of the volume {:?}", selector.volume_name);
+        let is_optional = selector.optional == Some(true);
         match self.read(root, path, key) {
-            Ok(None) if selector.optional != Some(true) => Err(SpecError::Config(format!(
+            Err(FileError::Read(error))
+                if is_optional && error.kind() == io::ErrorKind::NotFound =>
+            {
+                Ok(None)
+            }
+            Ok(None) if !is_optional => Err(SpecError::Config(format!(
                 "environment variable key {key:?} not found in file {place}"
             ))),
             Ok(value) => Ok(value),
@@ -108,10 +113,11 @@ mod tests {
         };
         assert_eq!(value("link", "K", false), Ok(Some("inside".to_owned())));
         assert_eq!(value("env", "OTHER", true), Ok(None));
+        assert_eq!(value("absent", "K", true), Ok(None));
         for (path, optional, cause) in [
             ("env", false, "key \"OTHER\" not found"),
             (".", true, "not a regular file"),
-            ("absent", true, "No such file"),
+            ("absent", false, "No such file"),
         ] {
             let error = value(path, "OTHER", optional).unwrap_err();
             assert!(error.contains(cause), "{error}");

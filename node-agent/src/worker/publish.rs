@@ -6,7 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use corten_api::rules::pod::{
+    RESIZE_IN_PROGRESS, RESIZE_PENDING, SCHEDULER_EVALUATION_COMPLETED, condition,
+};
 use corten_api::rules::resources::has_pod_level;
 use corten_base::tasks::{self, TaskKind};
 use corten_client::object::Revision;
@@ -27,6 +29,9 @@ const WATCH_LAG: Duration = Duration::from_secs(10);
 /// How often a pod's status is written again while the API server drops its pod-level resources or device health,
 /// because the cluster's API level is too old for those fields.
 const LEVEL_CHECK: Duration = Duration::from_secs(300);
+/// How often a pod's status is written again while the scheduler says that its deferred resize fits. The write removes
+/// that condition, so the scheduler can preempt again if another pod has taken the room.
+const RESIZE_CHECK: Duration = Duration::from_secs(60);
 /// After this many denied status writes in a row, the pod's final status no longer holds up the deletion of the Pod
 /// object.
 const DENIALS_MAX: u32 = 5;
@@ -121,8 +126,10 @@ impl Publisher {
                         .is_some_and(|it| it.resources.is_none());
                 let is_dropped = is_dropped
                     || (has_device_health(wanted) && !stored.status.iter().any(has_device_health));
+                let is_evaluated = condition(pod, SCHEDULER_EVALUATION_COMPLETED).is_some();
                 differs
                     .then(|| *at + if seen > written { REWRITE } else { WATCH_LAG })
+                    .or_else(|| is_evaluated.then(|| *at + RESIZE_CHECK))
                     .or_else(|| is_dropped.then(|| *at + LEVEL_CHECK))
             }
             Outcome::Failed { at, pause, .. } => Some(*at + *pause),

@@ -1,5 +1,5 @@
-//! Resizes the cgroups of a pod and its containers. The limits are read back afterwards, so the status reports actual
-//! values.
+//! Resizes the cgroups of a pod and its containers, and the pod's volumes in memory. The limits are read back
+//! afterwards, so the status reports actual values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,14 @@ use super::{Shared, cpus, gvisor};
 use crate::cgroup::resize::{Change, Step, steps, too_small};
 use crate::cgroup::{Cgroups, GroupLimits};
 use crate::container::spec::resources::{group_of, of_pod};
+use crate::container::spec::volumes_in_memory;
 use crate::cpus::Workload;
 use crate::pod::Event;
 use crate::pod::machine::Resized;
 use crate::pod::resize::{ContainerResize, present};
 use crate::supervisor::record::{read_json, write_json};
 use crate::traits::SetupError;
+use crate::volumes::empty_dir::{self, Direction};
 
 /// How often a cgroup write that fails with `EINVAL` is retried during a resize, with `PAUSE` between the tries. On
 /// cgroup v1 a removed child cgroup still counts for a moment, and limits that conflict with it are rejected.
@@ -63,17 +65,7 @@ fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
     if let Some(pause) = gvisor::pause_of(shared) {
         containers.push(change("sandbox", cgroup_path(shared, &pause), whole.to));
     }
-    let used = |path: &str| cgroups.stats(path).memory_usage_bytes;
-    let mut error = if shared.context.host.cgroups {
-        too_small(&whole, &containers, used)
-    } else {
-        Some("this rootless node has no cgroups, and so no limits to change".to_owned())
-    };
-    if error.is_none() {
-        error = take_steps(cgroups, &steps(&whole, &containers))
-            .err()
-            .map(|error| error.to_string());
-    }
+    let mut error = change_sizes(shared, pod, &whole, &containers).err();
     let mut present_now = BTreeMap::new();
     for (sizing, change) in sizings.into_iter().zip(&containers) {
         let shown = cgroups.limits(&change.path);
@@ -94,6 +86,39 @@ fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
         group: wanted,
         error,
     }))
+}
+
+/// Changes the limits of the cgroups and the sizes of the volumes in memory. Volumes shrink first and grow last, so that
+/// none can hold more than the pod's memory limit allows. The error is the message for the pod's condition.
+fn change_sizes(
+    shared: &Shared,
+    pod: &Pod,
+    whole: &Change,
+    containers: &[Change],
+) -> Result<(), String> {
+    let context = &shared.context;
+    let node_bytes = context.allocatable.get("memory").copied();
+    let resize_volumes = |direction| {
+        empty_dir::resize(pod, &shared.pod_dir(), node_bytes, direction)
+            .map_err(|error| error.to_string())
+    };
+    if !context.host.cgroups {
+        let is_for_volumes = containers.is_empty() && volumes_in_memory(pod).next().is_some();
+        if !is_for_volumes {
+            return Err("this rootless node has no cgroups, and so no limits to change".to_owned());
+        }
+        resize_volumes(Direction::Shrink)?;
+        return resize_volumes(Direction::Grow);
+    }
+    let used = |path: &str| context.cgroups.stats(path).memory_usage_bytes;
+    if let Some(error) = too_small(whole, containers, used) {
+        return Err(error);
+    }
+    // A volume that is too full to shrink does not hold up the cgroups. A container that restarts for its resize needs
+    // the new limits of its pod's cgroup.
+    let shrunk = resize_volumes(Direction::Shrink);
+    take_steps(&context.cgroups, &steps(whole, containers)).map_err(|error| error.to_string())?;
+    resize_volumes(Direction::Grow).and(shrunk)
 }
 
 /// Says why the cgroup of `container` does not show its new size, although no write to it has failed.

@@ -22,7 +22,6 @@ use crate::container::runtime::{Container, StartOutcome, StartRequest};
 use crate::container::spec::SpecError;
 use crate::container::spec::resources::pod_limits;
 use crate::cpus::Workload;
-use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
 use crate::supervisor::record::{ContainerDir, read_json, write_json};
 use crate::traits::ImageRecord;
@@ -61,47 +60,6 @@ pub(super) fn target_process(machine: &PodMachine, name: &str) -> Option<(String
         .clone()?;
     let found = machine.containers.iter().find(|c| c.name() == target)?;
     Some((target, found.restart_count))
-}
-
-/// The signal that asks a container to stop.
-pub(super) fn stop_signal(container: Option<&ContainerMachine>) -> i32 {
-    let own = container
-        .and_then(|c| c.spec.lifecycle.as_ref())
-        .and_then(|l| l.stop_signal.clone());
-    let image = container
-        .and_then(|c| c.image.as_ref())
-        .map(|image| image.config.stop_signal.clone());
-    own.or(image)
-        .and_then(|it| signal_number(&it))
-        .unwrap_or(15)
-}
-
-/// Parses a signal number, or a signal name in any case, with or without `SIG`. Real-time signals are supported,
-/// because images with systemd have the stop signal `SIGRTMIN+3`.
-fn signal_number(text: &str) -> Option<i32> {
-    let name = text.to_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let offset = |text: &str| {
-        if text.is_empty() {
-            Some(0)
-        } else {
-            text.parse::<i8>().ok().map(i32::from)
-        }
-    };
-    let number = match name.split_at_checked(5) {
-        // 34 and 64 are glibc's `SIGRTMIN` and `SIGRTMAX`, which container runtimes use whatever the image's C library
-        // is.
-        Some(("RTMIN", rest)) => 34 + offset(rest)?,
-        Some(("RTMAX", rest)) => 64 + offset(rest)?,
-        _ => name.parse().ok().or_else(|| {
-            Some(
-                format!("SIG{name}")
-                    .parse::<nix::sys::signal::Signal>()
-                    .ok()? as i32,
-            )
-        })?,
-    };
-    (1..=64).contains(&number).then_some(number)
 }
 
 /// Finds the run of the container `name` whose container ID is `id`.

@@ -17,6 +17,7 @@ use corten_node_agent::pod::Event;
 use corten_node_agent::testing::{
     DirectoryImage, LoopbackNetwork, MemoryApi, NoObjects, PlainVolumes, SeenEvent,
 };
+use corten_node_agent::volumes::Volumes;
 use corten_node_agent::worker::context::NodeContext;
 use corten_node_agent::worker::{self, WorkerHandle};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
@@ -33,6 +34,14 @@ impl Node {
     /// A node in a fresh directory.
     pub fn new(name: &str) -> Self {
         Self::again(name, Self::directory(name))
+    }
+
+    /// A node in a fresh directory that has the agent's own volume service, and not only plain directories.
+    pub fn with_volumes(name: &str) -> Self {
+        let mut node = Self::new(name);
+        let context = Arc::get_mut(&mut node.context).expect("no worker has started");
+        context.volumes = Arc::new(Volumes::new(Arc::new(NoObjects)));
+        node
     }
 
     /// Creates a fresh directory for a test node, which contains only a busybox root file system as its image.

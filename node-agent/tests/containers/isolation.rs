@@ -251,3 +251,28 @@ async fn a_container_that_may_not_make_device_nodes_cannot_open_those_of_its_ima
     }
     node.clean_up();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_owner_of_a_volumes_files_is_a_user_of_the_pods_own_namespace() {
+    let node = Node::with_volumes("file-owner");
+    let mut container = shell("c", "cat /v/mine && ! cat /v/other");
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    let name = json!({"fieldPath": "metadata.name"});
+    let items =
+        json!([{"path": "mine", "fieldRef": name}, {"path": "other", "fieldRef": name, "user": 7}]);
+    let spec = json!({
+        "hostUsers": false,
+        "restartPolicy": "Never",
+        "securityContext": {"runAsUser": 1000},
+        "volumes": [{"name": "v", "downwardAPI": {"defaultUser": 1000, "defaultMode": 0o400, "items": items}}],
+        "containers": [container],
+    });
+    let pod = pod("file-owner", spec);
+    let worker = node.start(&pod);
+    node.wait(&pod, "succeeded", |status| {
+        status.phase.as_deref() == Some("Succeeded")
+    })
+    .await;
+    node.delete(&worker, &pod, 1).await;
+    node.clean_up();
+}

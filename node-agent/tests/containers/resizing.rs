@@ -118,3 +118,41 @@ async fn a_running_container_is_resized() {
     node.delete(&worker, &small, 1).await;
     node.clean_up();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_in_memory_is_resized_but_not_below_its_content() {
+    let node = Node::with_volumes("resize-volume");
+    let with_limit = |limit: &str| {
+        let mut container = shell("c", "sleep 1000");
+        container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        let volume = json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": limit}});
+        pod(
+            "resize-volume",
+            json!({"containers": [container], "volumes": [volume]}),
+        )
+    };
+    let small = with_limit("1Mi");
+    let worker = node.start(&small);
+    node.wait(&small, "running", is_running).await;
+    let inside = format!("/proc/{}/root/v", pid_of(&node, &small, "c", 0));
+    let size = || {
+        let found = nix::sys::statvfs::statvfs(inside.as_str()).expect("statvfs");
+        found.blocks() * found.fragment_size()
+    };
+    for (limit, bytes) in [("4Mi", 4 << 20), ("2Mi", 2 << 20)] {
+        allocate(&worker, &with_limit(limit)).await;
+        node.wait(&small, "resized", |_| size() == bytes).await;
+    }
+
+    std::fs::write(format!("{inside}/file"), vec![1_u8; 3 << 19]).expect("written");
+    allocate(&worker, &small).await;
+    node.wait(&small, "refused", |status| {
+        json!(status)
+            .to_string()
+            .contains("failed to resize volume v")
+    })
+    .await;
+    assert_eq!(size(), 2 << 20);
+    node.delete(&worker, &small, 1).await;
+    node.clean_up();
+}

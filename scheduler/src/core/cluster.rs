@@ -23,6 +23,7 @@ pub struct NodeChange {
     pub labels: bool,
     /// Whether the node's taints, its `unschedulable` flag or its declared features changed.
     pub taints: bool,
+    /// Whether the node's allocatable resources changed, or whether room may be made on it for a resize.
     pub room: bool,
 }
 
@@ -129,7 +130,8 @@ impl Cluster {
                     || before.unschedulable != spec.unschedulable
                     || before.features != spec.features,
                 room: before.allocatable != spec.allocatable
-                    || before.pods_limit != spec.pods_limit,
+                    || before.pods_limit != spec.pods_limit
+                    || before.disables_resize_preemption != spec.disables_resize_preemption,
             },
         };
         self.count_images(before.as_ref(), Some(&spec));

@@ -21,8 +21,8 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Converts a PodDisruptionBudget. A budget with an absent or empty selector protects no pod from preemption, as in
-    /// kube-scheduler.
+    /// Converts a PodDisruptionBudget. A budget without a selector protects no pod, and one with an empty selector
+    /// protects all pods of its namespace.
     pub fn read(budget: &PodDisruptionBudget) -> Self {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         let status = budget.status.as_ref();
@@ -47,8 +47,6 @@ impl Budget {
 
     fn covers(&self, pod: &PodInfo) -> bool {
         self.namespace == pod.namespace
-            && !self.selector.is_everything()
-            && !pod.labels.is_empty()
             && self.selector.matches(&pod.labels)
             && !self.disrupted.contains(&pod.name)
     }

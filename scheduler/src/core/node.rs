@@ -23,6 +23,8 @@ pub struct NodeSpec {
     pub features: Vec<String>,
     pub allocatable: Resources,
     pub pods_limit: usize,
+    /// Whether the node forbids preempting its pods for the resize of another pod.
+    pub disables_resize_preemption: bool,
     /// The sizes in bytes of the container images on the node, under each of their names.
     pub images: HashMap<String, i64>,
 }
@@ -67,6 +69,10 @@ impl NodeSpec {
             unschedulable: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
             allocatable: Resources::read(allocatable),
             pods_limit: pods.unwrap_or(0),
+            disables_resize_preemption: spec
+                .and_then(|spec| spec.pod_preemption_policy.as_ref())
+                .and_then(|policy| policy.disable_resize_preemption.as_ref())
+                .is_some_and(|owners| !owners.is_empty()),
             images,
         }
     }
@@ -97,8 +103,8 @@ impl NodeInfo {
     /// Adds a pod's requests and ports.
     pub fn add(&mut self, pod: &Arc<PodInfo>) {
         self.requested.add(&pod.requests, 1);
-        self.score_requested.0 += pod.score_requests.placed.0;
-        self.score_requested.1 += pod.score_requests.placed.1;
+        self.score_requested.0 += pod.score_requests.0;
+        self.score_requested.1 += pod.score_requests.1;
         self.ports.add(&pod.ports);
         let before = self.pods.insert(pod.uid.clone(), Arc::clone(pod));
         debug_assert!(before.is_none(), "a pod is counted once");
@@ -108,8 +114,8 @@ impl NodeInfo {
     pub fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(uid)?;
         self.requested.add(&pod.requests, -1);
-        self.score_requested.0 -= pod.score_requests.placed.0;
-        self.score_requested.1 -= pod.score_requests.placed.1;
+        self.score_requested.0 -= pod.score_requests.0;
+        self.score_requested.1 -= pod.score_requests.1;
         self.ports.remove(&pod.ports);
         Some(pod)
     }

@@ -22,8 +22,9 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::hashed::Hashed;
+use super::preempt::resize::DeferredResize;
 use super::profile::{AddedAffinity, DefaultConstraint, Plugin, Plugins, Profile};
-use super::resources::{Resources, ScoreRequests, pod_requests};
+use super::resources::{Resources, pod_requests, score_requests};
 use super::volumes::PodClaim;
 use super::volumes::disk::Disk;
 
@@ -149,10 +150,6 @@ impl Spread {
                 .concat(),
             );
         }
-        // Unlike the empty selector of an affinity term, that of a spread constraint counts no pod.
-        if selector.is_everything() {
-            selector = LabelSelector::nothing();
-        }
         Self {
             topology_key: constraint.topology_key.clone(),
             siblings: Siblings::Selected {
@@ -206,7 +203,10 @@ pub struct Template {
     /// Whether the pod may preempt other pods. `false` with `preemptionPolicy: Never`.
     pub may_preempt: bool,
     pub requests: Resources,
-    pub score_requests: ScoreRequests,
+    /// The millicores and bytes of memory with which the pod counts in the score for free resources.
+    pub score_requests: (i64, i64),
+    /// The resize that the pod's node has deferred, if any. It is boxed, because few pods have one.
+    pub deferred_resize: Option<Box<DeferredResize>>,
     pub disks: Vec<Disk>,
     pub ports: Vec<HostPort>,
     pub images: Vec<String>,
@@ -286,7 +286,8 @@ impl Template {
                 ContainerRequest::all_of(spec)
             },
             requests,
-            score_requests: ScoreRequests::of(pod),
+            score_requests: score_requests(pod),
+            deferred_resize: DeferredResize::of(pod).map(Box::new),
             disks: Disk::all_of(spec),
             ports: host_port::of_pod(pod),
             images: images(spec),
@@ -349,6 +350,12 @@ impl PodInfo {
     /// The pod's `namespace/name`.
     pub fn full_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Whether the pod has a deferred resize for which the scheduler may have to make room.
+    pub fn awaits_room_to_resize(&self) -> bool {
+        let resize = self.deferred_resize.as_ref();
+        resize.is_some_and(|resize| !resize.is_evaluated) && !self.terminating
     }
 
     /// Whether the pod has ResourceClaims, or requests extended resources that may need one.

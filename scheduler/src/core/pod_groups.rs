@@ -17,6 +17,8 @@ pub struct GroupSpec {
     pub uid: String,
     pub min_count: usize,
     pub priority: i32,
+    /// Whether the group's `preemptionPolicy` lets its pods preempt. `None` if it has no policy, as before API level 38.
+    pub may_preempt: Option<bool>,
     pub is_preempted_whole: bool,
 }
 
@@ -32,10 +34,12 @@ pub struct PodGroups {
 impl GroupSpec {
     /// Extracts the fields that affect scheduling from a PodGroup.
     pub fn read(group: &PodGroup) -> Self {
+        let policy = group.spec.preemption_policy.as_deref();
         Self {
             uid: group.metadata.uid().to_owned(),
             min_count: pod_group::min_count(group),
             priority: group.spec.priority.unwrap_or(0),
+            may_preempt: policy.map(|policy| policy != "Never"),
             is_preempted_whole: pod_group::is_preempted_whole(group),
         }
     }
@@ -83,14 +87,17 @@ impl PodGroups {
         self.spec(name)?.is_preempted_whole.then_some(name)
     }
 
-    /// Checks that the pending `pods` of a PodGroup agree on scheduler name, priority and preemption policy. If not,
-    /// returns the reason in upstream's words (`pkg/scheduler/schedule_one_podgroup.go`).
+    /// Checks that the pending `pods` of a PodGroup agree with it and with each other on scheduler name, priority and
+    /// preemption policy. If not, returns the reason in upstream's words
+    /// (`pkg/scheduler/schedule_one_podgroup.go`).
     pub fn contradiction(&self, name: &ObjectName, pods: &[Arc<PodInfo>]) -> Option<String> {
-        const ALL: &str = "all pods in a single pod group should have the same";
-        let priority = self.spec(name)?.priority;
+        const ALL: &str = "all pods in a pod group hierarchy should have the same";
+        let spec = self.spec(name)?;
+        let priority = spec.priority;
         let first = pods.first()?;
-        let policy = |pod: &PodInfo| {
-            if pod.may_preempt {
+        let may_preempt = spec.may_preempt.unwrap_or(first.may_preempt);
+        let policy = |may_preempt: bool| {
+            if may_preempt {
                 "PreemptLowerPriority"
             } else {
                 "Never"
@@ -103,20 +110,23 @@ impl PodGroups {
             .find_map(|pod| {
                 if pod.scheduler_name != first.scheduler_name {
                     Some(format!(
-                        "{ALL} .spec.schedulerName set, got: {:?} and {:?}",
+                        "{ALL} .spec.schedulerName set, got: {:?} ({:?}) and {:?} ({:?})",
                         shortened(&*pod.scheduler_name),
-                        first.scheduler_name
+                        pod.name,
+                        first.scheduler_name,
+                        first.name
                     ))
                 } else if pod.priority != priority {
                     Some(format!(
-                        "{ALL} priority as the pod group's priority, got {} and {priority}",
-                        pod.priority
+                        "{ALL} priority as the root pod group's priority, got {} ({:?}) and {priority} (\"podgroup/{}/{}\")",
+                        pod.priority, pod.name, name.namespace, name.name
                     ))
-                } else if pod.may_preempt != first.may_preempt {
+                } else if pod.may_preempt != may_preempt {
                     Some(format!(
-                        "{ALL} preemption policy, got {} and {}",
-                        policy(pod),
-                        policy(first)
+                        "{ALL} preemption policy, got {} ({:?}) and {}",
+                        policy(pod.may_preempt),
+                        pod.name,
+                        policy(may_preempt)
                     ))
                 } else {
                     None

@@ -2,6 +2,8 @@
 //! Invariant: victims have a lower priority than the pod, and without them the pod passes every filter on the node.
 //! A PodGroup with the disruption mode `all` is a victim as a whole, on whichever nodes its pods are.
 
+pub mod resize;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use super::pod::PodInfo;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
+const NEVER: &str = "not eligible due to preemptionPolicy=Never.";
 
 /// A decision to preempt: the node for a pod, and the pods to evict for it.
 #[derive(Clone, Debug)]
@@ -141,7 +144,7 @@ pub fn still_waits(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> bool {
 
 fn ineligible(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> Option<String> {
     if !pod.may_preempt {
-        return Some("not eligible due to preemptionPolicy=Never.".to_owned());
+        return Some(NEVER.to_owned());
     }
     let slot = cluster.slot(pod.nominated.as_deref()?);
     let still_helps = no_fit.resolvable().any(|other| Some(other) == slot);
@@ -155,11 +158,14 @@ pub(super) fn has_leaving_victims(cluster: &Cluster, pod: &PodInfo) -> bool {
         .nominated
         .as_deref()
         .and_then(|it| cluster.node_named(it));
-    node.is_some_and(|node| {
-        node.pods
-            .values()
-            .any(|other| other.preempted && other.priority < pod.priority)
-    })
+    node.is_some_and(|node| has_victims_below(node, pod.priority))
+}
+
+/// Whether preempted pods below `priority` are terminating on `node`.
+fn has_victims_below(node: &NodeInfo, priority: i32) -> bool {
+    node.pods
+        .values()
+        .any(|other| other.preempted && other.priority < priority)
 }
 
 /// Finds the fewest victims that make room for `pod` on the node in `slot`. The error lists what stands in the way even
@@ -199,7 +205,9 @@ fn on_node(
     {
         reasons.push(Reason::Features);
     }
-    let victims = reasons.is_empty().then(|| trial.spare(&lower, budgets));
+    let victims = reasons
+        .is_empty()
+        .then(|| spare(&lower, budgets, |other| trial.try_put_back(other)));
     // Put the lower-priority pods that were removed back into the simulation, so that its precomputed filter state can
     // be reused for the next node.
     for other in &lower {
@@ -292,36 +300,43 @@ impl Trial<'_> {
         }
     }
 
-    /// Puts back as many of the removed `lower` pods as still lets the preemptor fit, starting with those that a
-    /// PodDisruptionBudget protects. Returns the remaining victims, and how many of them violate a budget.
-    fn spare(
-        &mut self,
-        lower: &[Candidate<'_>],
-        budgets: &[&Budget],
-    ) -> (Vec<Arc<PodInfo>>, usize) {
-        let mut each = violations(lower.iter().flatten().map(|pod| &***pod), budgets).into_iter();
-        let count = |candidate: &Candidate<'_>| {
-            each.by_ref().take(candidate.len()).filter(|it| *it).count()
-        };
-        let violating = Vec::from_iter(lower.iter().map(count));
-        let mut victims = Vec::new();
-        let mut broken = 0;
-        for wanted in [true, false] {
-            for (other, count) in lower
-                .iter()
-                .zip(&violating)
-                .filter(|(_, it)| (**it > 0) == wanted)
-            {
-                self.put_back(other);
-                if self.filter().passes(self.slot, &self.node) {
-                    continue;
-                }
-                self.take_away(other);
+    /// Puts the candidate's pods back if the preemptor still fits then. Returns whether it does.
+    fn try_put_back(&mut self, candidate: &Candidate<'_>) -> bool {
+        self.put_back(candidate);
+        let fits = self.filter().passes(self.slot, &self.node);
+        if !fits {
+            self.take_away(candidate);
+        }
+        fits
+    }
+}
+
+/// Puts back as many of the removed `lower` pods as still lets the preemptor fit, starting with those that a
+/// PodDisruptionBudget protects. `try_put_back` returns a candidate to the simulated node if there is room for it.
+/// Returns the remaining victims, and how many of them violate a budget.
+fn spare(
+    lower: &[Candidate<'_>],
+    budgets: &[&Budget],
+    mut try_put_back: impl FnMut(&Candidate<'_>) -> bool,
+) -> (Vec<Arc<PodInfo>>, usize) {
+    let mut each = violations(lower.iter().flatten().map(|pod| &***pod), budgets).into_iter();
+    let count =
+        |candidate: &Candidate<'_>| each.by_ref().take(candidate.len()).filter(|it| *it).count();
+    let violating = Vec::from_iter(lower.iter().map(count));
+    let mut victims = Vec::new();
+    let mut broken = 0;
+    for wanted in [true, false] {
+        for (other, count) in lower
+            .iter()
+            .zip(&violating)
+            .filter(|(_, it)| (**it > 0) == wanted)
+        {
+            if !try_put_back(other) {
                 victims.extend(other.iter().copied().cloned());
                 broken += count;
             }
         }
-        victims.sort_by_key(|victim| Reverse(victim.priority));
-        (victims, broken)
     }
+    victims.sort_by_key(|victim| Reverse(victim.priority));
+    (victims, broken)
 }

@@ -64,6 +64,8 @@ pub struct Profile {
     pub volume_binding_timeout: Duration,
     pub device_binding_timeout: Duration,
     pub preemption: Preemption,
+    /// Whether the scheduler looks for room for the deferred resizes of the profile's running pods.
+    pub evaluates_resizes: bool,
 }
 
 /// The arguments of the plugin NodeResourcesFit.
@@ -215,6 +217,7 @@ impl Default for Profile {
                 candidates_min: 100,
                 candidates_percentage: 10,
             },
+            evaluates_resizes: true,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules::quantity::{ResourceList, base_units, entries};
-use corten_api::rules::resources::{Field, in_use, in_use_with_defaults};
+use corten_api::rules::resources::{Field, granted_requests, in_use, in_use_with_defaults};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::profile::ResourceName;
@@ -134,48 +134,18 @@ pub fn pod_requests(pod: &Pod) -> Resources {
     Resources::from_quantities(in_use(pod, Field::Requests), REQUEST_MAX)
 }
 
+/// The requests that the pod's node has granted to it, without what a pending resize asks for.
+pub fn pod_granted_requests(pod: &Pod) -> Resources {
+    Resources::from_quantities(granted_requests(pod), REQUEST_MAX)
+}
+
 /// The millicores and bytes of memory with which a pod counts in the score for free resources. Containers without
-/// requests count with defaults. `pending` and `placed` differ only for a pod with pod-level requests, as in upstream's
-/// NodeResourcesFit plugin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScoreRequests {
-    /// The pod's millicores and memory bytes while nodes are scored for it. Pod-level requests are left out.
-    pub pending: (i64, i64),
-    /// The pod's millicores and memory bytes once it is on a node. With pod-level requests, a default applies only to a
-    /// resource that no part of the pod requests.
-    pub placed: (i64, i64),
-}
-
-impl ScoreRequests {
-    /// Computes the CPU and memory with which `pod` counts in scoring.
-    pub fn of(pod: &Pod) -> Self {
-        let pod_level = pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
-        if pod_level.is_none_or(BTreeMap::is_empty) {
-            let both = score_requests(pod, |_| true);
-            return Self {
-                pending: both,
-                placed: both,
-            };
-        }
-        let mut containers_only = pod.clone();
-        containers_only.spec.get_or_insert_default().resources = None;
-        let requests = in_use(pod, Field::Requests);
-        Self {
-            pending: score_requests(&containers_only, |_| true),
-            placed: score_requests(pod, |name| !requests.contains_key(name)),
-        }
-    }
-}
-
-fn score_requests(pod: &Pod, has_default: impl Fn(&str) -> bool) -> (i64, i64) {
-    let mut defaults = vec![
+/// requests count with defaults, and a pod-level request replaces the sum over the containers.
+pub fn score_requests(pod: &Pod) -> (i64, i64) {
+    let defaults = [
         ("cpu", Quantity::from_milli(DEFAULT_CPU_MILLI)),
         ("memory", Quantity::new(DEFAULT_MEMORY, Format::BinarySi)),
     ];
-    defaults.retain(|(name, _)| has_default(name));
     let requests = in_use_with_defaults(pod, Field::Requests, &defaults);
     let sum = Resources::from_quantities(requests, REQUEST_MAX);
     (sum.cpu_milli, sum.memory)
@@ -208,10 +178,7 @@ mod tests {
         });
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         let requests = pod_requests(&pod);
-        assert_eq!(
-            ScoreRequests::of(&pod).placed,
-            (requests.cpu_milli, requests.memory)
-        );
+        assert_eq!(score_requests(&pod), (requests.cpu_milli, requests.memory));
         (requests.cpu_milli, requests.memory)
     }
 
@@ -225,6 +192,13 @@ mod tests {
             pod_requests(&serde_json::from_value(pod).expect("a pod")).cpu_milli,
             2_000
         );
+    }
+
+    #[test]
+    fn a_pod_is_scored_with_its_pod_level_requests() {
+        let pod = json!({"spec": {"resources": {"requests": {"cpu": "2"}}, "containers": [{"name": "c"}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        assert_eq!(score_requests(&pod), (2_000, DEFAULT_MEMORY));
     }
 
     #[test]

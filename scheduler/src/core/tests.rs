@@ -6,8 +6,9 @@
 //! `pod NAME cpu=1 memory=1Gi priority=5 label=k=v owner=uid host-port=80 on=NODE spec={json}`
 //! `namespace NAME label=k=v`, `budget NAME allowed=0 label=k=v`, `delete POD`, `remove NODE`
 //! `place POD -> NODE|NODE`, `place POD -> none: TEXT...`, `preempt POD -> NODE: VICTIM VICTIM`, `preempt POD -> none: TEXT...`
+//! `granted=CPU` on a pod with a deferred resize, `resize POD -> fits`, `resize POD -> [VICTIM VICTIM] TEXT`
 //! `profile NAME YAML_FIELDS` as in a `KubeSchedulerConfiguration`, and `scheduler=NAME` on a pod
-//! `group NAME min=3 priority=5 whole`, and `group=NAME` on a pod
+//! `group NAME min=3 priority=5 policy=Never whole`, and `group=NAME` on a pod
 //! `gang GROUP -> POD@NODE POD@*`, `gang GROUP -> preempts VICTIM VICTIM`, `gang GROUP -> none: TEXT...`
 
 mod gangs;
@@ -28,7 +29,7 @@ use super::disruption::Budget;
 use super::node::NodeSpec;
 use super::place::place;
 use super::pod::PodInfo;
-use super::preempt::preempt;
+use super::preempt::{preempt, resize};
 use super::profile::Profile;
 use crate::upstream_config::Configuration;
 
@@ -64,6 +65,9 @@ pub(super) fn node(name: &str, fields: &[(&str, &str)]) -> NodeSpec {
                     .as_array_mut()
                     .expect("array")
                     .push(taint);
+            }
+            "no-resize-preemption" => {
+                node["spec"]["podPreemptionPolicy"] = json!({"disableResizePreemption": ["admin"]})
             }
             "cordoned" => node["spec"]["unschedulable"] = json!(true),
             "image" => {
@@ -114,7 +118,16 @@ pub(super) fn pod(name: &str, fields: &[(&str, &str)]) -> (Arc<PodInfo>, Option<
                 pod["spec"]["containers"][0]["ports"] = json!([port]);
             }
             "spec" => merge(&mut pod["spec"], serde_json::from_str(value).expect("JSON")),
-            "on" => on = Some((*value).to_owned()),
+            "on" => {
+                pod["spec"]["nodeName"] = json!(value);
+                on = Some((*value).to_owned());
+            }
+            "granted" => {
+                let deferred =
+                    json!({"type": "PodResizePending", "status": "True", "reason": "Deferred"});
+                let container = json!({"name": "main", "allocatedResources": {"cpu": value}});
+                pod["status"] = json!({"conditions": [deferred], "containerStatuses": [container]});
+            }
             "terminating" => pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"),
             "disrupted" => {
                 pod["status"]["conditions"] =
@@ -220,6 +233,7 @@ impl Scenario {
             "remove" => self.cluster.remove_node(name),
             "place" => self.place(name, rest.trim_start_matches("-> ")),
             "preempt" => self.preempt(name, rest.trim_start_matches("-> ")),
+            "resize" => self.resize(name, rest.trim_start_matches("-> ")),
             other => panic!("unknown verb {other}"),
         }
     }
@@ -243,6 +257,21 @@ impl Scenario {
                 );
             }
         }
+    }
+
+    fn resize(&self, name: &str, expected: &str) {
+        let budgets: Vec<&Budget> = self.budgets.iter().collect();
+        let verdict = resize::evaluate(&self.cluster, &self.pods[name], &budgets);
+        let outcome = match verdict.expect("the pod's node exists") {
+            resize::Verdict::Fits => "fits".to_owned(),
+            resize::Verdict::NoRoom {
+                message, victims, ..
+            } => {
+                let names = Vec::from_iter(victims.iter().map(|victim| victim.name.as_str()));
+                format!("[{}] {message}", names.join(" "))
+            }
+        };
+        assert_eq!(outcome, expected, "{name}");
     }
 
     fn preempt(&mut self, name: &str, expected: &str) {
@@ -296,6 +325,7 @@ scenarios!(
     profiles,
     nominated,
     a_nominated_pod_counts_as_placed,
+    a_deferred_resize_preempts_on_its_own_node,
     empty_and_absent_values,
     gangs_start_whole_or_not_at_all,
     gangs_preempt_and_are_preempted_as_one

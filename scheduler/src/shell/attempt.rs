@@ -1,4 +1,5 @@
-//! One scheduling attempt: assume and bind the pod, or report it unschedulable and try preemption.
+//! One scheduling attempt: assume and bind the pod, or report it unschedulable and try preemption. For a running
+//! pod with a deferred resize, the attempt only makes room on its node.
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use crate::core::disruption::Budget;
 use crate::core::explain::{NoFit, waits};
 use crate::core::place::place;
 use crate::core::pod::PodInfo;
+use crate::core::preempt::resize::{self, Verdict};
 use crate::core::preempt::{describe, preempt, still_waits};
 use crate::queue::QueuedPod;
 
@@ -20,6 +22,10 @@ impl Shell {
     /// Tries to schedule the pod in `turn`. Returns how many pods were attempted, which is more than one if the pod's
     /// gang is attempted with it.
     pub(super) fn attempt(&mut self, turn: QueuedPod) -> usize {
+        if turn.pod.deferred_resize.is_some() {
+            self.attempt_resize(&turn.pod);
+            return 1;
+        }
         let Some(group) = turn.pod.group.clone() else {
             self.attempt_pod(&turn);
             return 1;
@@ -49,6 +55,37 @@ impl Shell {
             }
         }
         placement.is_ok()
+    }
+
+    /// Evaluates the deferred resize of a running pod: reports that it fits, or tries to preempt pods on its node.
+    fn attempt_resize(&mut self, pod: &Arc<PodInfo>) {
+        let budgets: Vec<&Budget> = self.state.budgets.values().collect();
+        match resize::evaluate(&self.state.cluster, pod, &budgets) {
+            Some(Verdict::Fits) => {
+                self.reporter.send_resize_fits(pod);
+                // The pod leaves the queue when the watch shows its condition, so a write that fails is repeated.
+                self.state.queue.retry(&pod.uid, Instant::now());
+                return;
+            }
+            Some(Verdict::NoRoom {
+                node,
+                message,
+                victims,
+            }) => {
+                if !victims.is_empty() {
+                    self.metrics.preempted(victims.len());
+                    self.displace_nominees(&node, pod.priority);
+                }
+                self.reporter.send_for_resize(Report {
+                    nominated: Some(node),
+                    victims,
+                    ..self.report(pod, UNSCHEDULABLE, message)
+                });
+            }
+            None => {}
+        }
+        let queue = &mut self.state.queue;
+        queue.wait_for(&pod.uid, waits::ROOM, Instant::now());
     }
 
     /// Returns the assumed pod's node, and the pre-bind steps that write its volumes and devices.
@@ -132,7 +169,10 @@ impl Shell {
         let old = cached
             .as_ref()
             .and_then(|cached| conditions::find(&cached.conditions, "PodScheduled"));
-        let has_message = old.is_some_and(|old| old.message.as_ref() == Some(&message));
+        let is_current = old.is_some_and(|old| {
+            old.message.as_ref() == Some(&message)
+                && old.observed_generation == Some(pod.generation)
+        });
         // A pod whose ResourceClaims do not exist yet gets no condition, since kube-scheduler does not try such a pod
         // (`pkg/scheduler/framework/plugins/dynamicresources/dynamicresources.go`). Autoscalers would add nodes for a
         // pod that is marked unschedulable, and the write would conflict with the controller that creates the claims.
@@ -142,7 +182,7 @@ impl Shell {
         Report {
             pod: Arc::clone(pod),
             reason,
-            keeps_condition: has_message || is_untried,
+            keeps_condition: is_current || is_untried,
             message,
             nominated: None,
             gives_up: false,
@@ -165,13 +205,24 @@ impl Shell {
         node: String,
         victims: Vec<Arc<PodInfo>>,
     ) {
-        let state = &mut self.state;
         let pod = &report.pod;
+        self.displace_nominees(&node, pod.priority);
+        let state = &mut self.state;
+        let nominated = state.queue.set_nominated(&pod.uid, Some(&node));
+        state
+            .cluster
+            .nominate(nominated.as_ref().unwrap_or(pod), &node);
+        (report.nominated, report.victims) = (Some(node), victims);
+    }
+
+    /// Clears the nominations to `node` of the pods below `priority`.
+    fn displace_nominees(&mut self, node: &str, priority: i32) {
+        let state = &mut self.state;
         let displaced: Vec<Arc<PodInfo>> = state
             .cluster
-            .nominated_to(&node)
+            .nominated_to(node)
             .iter()
-            .filter(|other| other.priority < pod.priority)
+            .filter(|other| other.priority < priority)
             .cloned()
             .collect();
         for other in displaced {
@@ -179,10 +230,5 @@ impl Shell {
             state.queue.set_nominated(&other.uid, None);
             self.reporter.clear_nomination(&other);
         }
-        let nominated = state.queue.set_nominated(&pod.uid, Some(&node));
-        state
-            .cluster
-            .nominate(nominated.as_ref().unwrap_or(pod), &node);
-        (report.nominated, report.victims) = (Some(node), victims);
     }
 }

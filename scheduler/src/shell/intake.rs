@@ -103,9 +103,27 @@ impl State {
                 self.gangs.to_wake.insert(group.clone());
             }
         }
-        let shrank = before.is_some_and(|before| before.requests != info.requests);
+        // Once its resize is deferred, a pod counts against other resizes only with what its node has granted.
+        let shrank = before.is_some_and(|before| {
+            before.requests != info.requests || before.deferred_resize != info.deferred_resize
+        });
         let room = if shrank { waits::ROOM } else { 0 };
         self.queue.wake(waits::PODS | room, Instant::now());
+        if info.awaits_room_to_resize() {
+            self.queue_resize(Arc::clone(info));
+        }
+    }
+
+    /// Queues a placed pod whose resize is deferred, if one of this scheduler's profiles evaluates it.
+    fn queue_resize(&mut self, mut info: Arc<PodInfo>) {
+        let profile = self.profiles.get(&info.scheduler_name);
+        let Some(profile) = profile.filter(|profile| profile.evaluates_resizes) else {
+            return;
+        };
+        profile.assign(&mut info);
+        // The queued copy has no PodGroup, because the queue would count it as a pending member.
+        Arc::make_mut(&mut info).group = None;
+        self.queue.add(info, true, Instant::now());
     }
 
     fn pod_pending(&mut self, mut info: Arc<PodInfo>, asks_changed: bool) {
@@ -165,7 +183,8 @@ impl State {
             bits |= waits::NODE | waits::PODS;
         }
         if changed.taints {
-            bits |= waits::NODE | waits::PODS;
+            // Pods that wait for devices are woken too, because some devices need a feature that the node declares.
+            bits |= waits::NODE | waits::PODS | waits::DEVICES;
         }
         if changed.room {
             // Pods that wait for devices are woken too, because a new device plugin can serve an extended resource that

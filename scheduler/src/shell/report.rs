@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::pod::SCHEDULER_EVALUATION_COMPLETED;
 use corten_api::rules::{ConditionStatus, MetaExt, conditions, pod_group};
 use corten_base::clock;
 use corten_base::shutdown::Shutdown;
@@ -24,6 +25,7 @@ use super::bind::reference;
 use super::recorders::Recorders;
 use super::{CachedPod, Caches};
 use crate::core::pod::PodInfo;
+use crate::core::preempt::resize::EVALUATED;
 
 /// The most status reports that can wait in the scheduler's queue. Each attempt for an unschedulable pod adds one.
 const BACKLOG: usize = 16_384;
@@ -48,8 +50,8 @@ pub(super) struct Report {
     pub(super) victims: Vec<Arc<PodInfo>>,
     /// The UID of the PodGroup that preempts the victims. `None` if the pod preempts on its own.
     pub(super) gang: Option<String>,
-    /// Whether the pod's `PodScheduled` condition stays as it is, because it has this message already or a
-    /// ResourceClaim of the pod is missing.
+    /// Whether the pod's `PodScheduled` condition stays as it is, because it has this message and the pod's
+    /// generation already, or a ResourceClaim of the pod is missing.
     pub(super) keeps_condition: bool,
 }
 
@@ -71,6 +73,9 @@ impl Report {
 
 enum Job {
     NoFit(Report),
+    /// A report about a deferred resize. The pod's status is not written, and `nominated` is the node that it runs on.
+    NoRoomToResize(Report),
+    ResizeFits(Arc<PodInfo>),
     Group(GroupReport),
     ClearNomination(Arc<PodInfo>),
 }
@@ -127,6 +132,18 @@ impl Reporter {
         self.jobs.try_send(&tenant, Job::NoFit(report))
     }
 
+    /// Queues the event and the evictions for a deferred resize that does not fit, unless the queue is full.
+    pub(super) fn send_for_resize(&self, report: Report) {
+        let tenant = Tenant::of(&report.pod.namespace);
+        let _ = self.jobs.try_send(&tenant, Job::NoRoomToResize(report));
+    }
+
+    /// Queues the condition which says that the pod's deferred resize fits, unless the queue is full.
+    pub(super) fn send_resize_fits(&self, pod: &Arc<PodInfo>) {
+        let job = Job::ResizeFits(Arc::clone(pod));
+        let _ = self.jobs.try_send(&Tenant::of(&pod.namespace), job);
+    }
+
     /// Queues the condition of a group, unless the queue is full.
     pub(super) fn send_for_group(&self, report: GroupReport) {
         let tenant = Tenant::of(&report.name.namespace);
@@ -159,23 +176,45 @@ impl Worker {
                     let old = self.conditions_of(&report.pod);
                     self.patch(&report.pod, unschedulable(&report, &old)).await;
                 }
-                let regarding = reference(&report.pod);
-                self.recorders.of(&report.pod).record(
-                    regarding,
-                    EventKind::Warning,
-                    "FailedScheduling",
-                    report.message.clone(),
-                );
-                // A victim that is already terminating is not evicted again, so it keeps its grace period and does not
-                // count as a disruption.
-                let evictions = report
-                    .victims
-                    .iter()
-                    .filter(|victim| !victim.terminating)
-                    .map(|victim| self.evict(victim, &report));
-                futures::future::join_all(evictions).await;
+                self.announce_and_evict(&report).await;
+            }
+            Job::NoRoomToResize(report) => {
+                if self.version_if_resizing(&report.pod).is_some() {
+                    self.announce_and_evict(&report).await;
+                }
+            }
+            Job::ResizeFits(pod) => {
+                if let Some(version) = self.version_if_resizing(&pod) {
+                    self.patch(&pod, resize_fits(&pod, &version)).await;
+                }
             }
         }
+    }
+
+    /// Records the event that says why the pod of `report` does not fit, and evicts its victims.
+    async fn announce_and_evict(&self, report: &Report) {
+        self.recorders.of(&report.pod).record(
+            reference(&report.pod),
+            EventKind::Warning,
+            "FailedScheduling",
+            report.message.clone(),
+        );
+        // A victim that is already terminating is not evicted again, so it keeps its grace period and does not count as
+        // a disruption.
+        let evictions = report
+            .victims
+            .iter()
+            .filter(|victim| !victim.terminating)
+            .map(|victim| self.evict(victim, report));
+        futures::future::join_all(evictions).await;
+    }
+
+    /// The pod's latest resourceVersion, if it still awaits room for the same resize as when its report was queued.
+    fn version_if_resizing(&self, pod: &PodInfo) -> Option<String> {
+        let cached = self.pods.get(&pod.namespace, &pod.name)?;
+        let is_same = cached.info.uid == pod.uid && cached.info.generation == pod.generation;
+        let version = cached.metadata.resource_version.clone();
+        version.filter(|_| is_same && cached.info.awaits_room_to_resize())
     }
 
     async fn set_group_condition(&self, report: GroupReport) {
@@ -318,7 +357,7 @@ fn has_moved_on(cached: Option<&CachedPod>, pod: &PodInfo) -> bool {
 
 /// Adds the pod's uid to a patch as a precondition.
 fn of_exactly(pod: &PodInfo, mut patch: Value) -> Value {
-    patch["metadata"] = json!({"uid": pod.uid});
+    patch["metadata"]["uid"] = json!(pod.uid);
     patch
 }
 
@@ -341,6 +380,20 @@ fn unschedulable(report: &Report, old: &[PodCondition]) -> Value {
         status["nominatedNodeName"] = Value::Null;
     }
     json!({"status": status})
+}
+
+/// The status patch which says that the pod's deferred resize fits. The precondition on the resourceVersion `version`
+/// keeps the condition from being added after the node has granted the resize.
+fn resize_fits(pod: &PodInfo, version: &str) -> Value {
+    let condition = PodCondition {
+        type_: SCHEDULER_EVALUATION_COMPLETED.to_owned(),
+        status: ConditionStatus::True.to_string(),
+        reason: Some(EVALUATED.to_owned()),
+        last_transition_time: Some(Time(now())),
+        observed_generation: Some(pod.generation),
+        ..PodCondition::default()
+    };
+    json!({"metadata": {"resourceVersion": version}, "status": {"conditions": [condition]}})
 }
 
 /// The current time in whole seconds, which is the precision of the times in conditions.

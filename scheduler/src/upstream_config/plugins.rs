@@ -17,11 +17,7 @@ const MULTI_POINT: &str = "multiPoint";
 const ALL: &str = "*";
 /// The plugins of kube-scheduler whose work Corten's scheduler does not do. They belong to features that are off by
 /// default in upstream.
-const NOT_BUILT: [&str; 3] = [
-    "DeferredPodScheduling",
-    "PodGroupPodsCount",
-    "TopologyPlacementGenerator",
-];
+const NOT_BUILT: [&str; 2] = ["PodGroupPodsCount", "TopologyPlacementGenerator"];
 
 /// The field `plugins` of a profile. Its keys are the extension points and `multiPoint`.
 pub(super) type PluginSets = BTreeMap<String, PluginSet>;
@@ -67,7 +63,7 @@ pub(super) fn read(sets: &PluginSets, path: &Path<'_>, problems: &mut Problems) 
         (ExtensionPoint::QueueSort, Plugin::PrioritySort),
         (ExtensionPoint::Bind, Plugin::DefaultBinder),
     ] {
-        if !enabled.has(plugin, point) {
+        if enabled.0[&point].is_empty() {
             let detail = format!("{plugin} must be enabled here or in {MULTI_POINT}");
             problems
                 .invalid
@@ -184,7 +180,7 @@ impl Enabled {
         self.0.values().any(|plugins| plugins.contains_key(&plugin))
     }
 
-    /// Sets the filters, the weights of the scores, and whether `profile` preempts.
+    /// Sets the filters, the weights of the scores, and whether `profile` preempts and evaluates resizes.
     pub(super) fn apply(&self, profile: &mut Profile) {
         profile.filters = self.0[&ExtensionPoint::Filter].keys().copied().collect();
         let scores = self.0[&ExtensionPoint::Score].iter();
@@ -196,6 +192,9 @@ impl Enabled {
         // Most files predate `podGroupPostFilter`, and turn preemption off at `postFilter` only.
         profile.preemption.for_gangs =
             profile.preemption.for_pods && preempts(ExtensionPoint::PodGroupPostFilter);
+        profile.evaluates_resizes = [ExtensionPoint::Filter, ExtensionPoint::Bind]
+            .into_iter()
+            .all(|point| self.has(Plugin::DeferredPodScheduling, point));
     }
 
     fn has(&self, plugin: Plugin, point: ExtensionPoint) -> bool {
@@ -225,9 +224,11 @@ impl Enabled {
 /// kube-scheduler starts without them. But most of its plugins then fail for every pod, because an earlier step has not
 /// prepared their state. The other combinations would split a filter that is one step in Corten.
 fn dependencies(plugin: Plugin, point: ExtensionPoint) -> (Plugin, &'static [ExtensionPoint]) {
-    use ExtensionPoint::{Filter, PostFilter, PreBind, PreFilter, PreScore, Reserve, Score};
+    use ExtensionPoint::{Bind, Filter, PostFilter, PreBind, PreFilter, PreScore, Reserve, Score};
     match (plugin, point) {
         (Plugin::VolumeBinding, _) => (plugin, &[PreFilter, Filter, Reserve, PreBind]),
+        // This plugin binds no pending pod, so it cannot be the only one at its extension point.
+        (Plugin::DeferredPodScheduling, Bind) => (Plugin::DefaultBinder, &[Bind]),
         (Plugin::VolumeRestrictions, Filter) => (plugin, &[PreFilter]),
         (Plugin::VolumeRestrictions | Plugin::NodeVolumeLimits | Plugin::VolumeZone, _) => {
             (Plugin::VolumeBinding, &[Filter])

@@ -147,6 +147,28 @@ fn times_and_the_election_are_read_and_other_process_fields_give_warnings() {
 }
 
 #[test]
+fn resizes_are_evaluated_only_with_their_plugin_at_filter_and_bind() {
+    for (point, expected) in [("preFilter", true), ("filter", false), ("bind", false)] {
+        let fields =
+            format!("plugins: {{{point}: {{disabled: [{{name: DeferredPodScheduling}}]}}}}");
+        assert_eq!(profile(&fields).evaluates_resizes, expected, "{point}");
+    }
+}
+
+#[test]
+fn settings_for_placements_and_removed_extension_points_are_invalid() {
+    for body in [
+        "percentageOfPlacementsToScore: 0",
+        "profiles: [{percentageOfPlacementsToScore: 50}]",
+        "profiles: [{plugins: {preFilter: {enabled: [{name: TaintToleration}]}}}]",
+        "profiles: [{plugins: {permit: {enabled: [{name: GangScheduling}]}}}]",
+    ] {
+        assert!(matches!(parse(body), Err(Error::Invalid(_))), "{body}");
+    }
+    profile("plugins: {placementFeasible: {enabled: [{name: GangScheduling}]}}");
+}
+
+#[test]
 fn an_invalid_field_is_named() {
     let args = |plugin: &str, args: &str| {
         format!("profiles: [{{pluginConfig: [{{name: {plugin}, args: {args}}}]}}]")
@@ -232,6 +254,10 @@ fn what_is_not_built_is_refused_by_name() {
         (
             plugins("multiPoint: {disabled: [{name: GangScheduling}]}"),
             "GangScheduling",
+        ),
+        (
+            plugins("bind: {disabled: [{name: DefaultBinder}]}"),
+            "without DefaultBinder at bind",
         ),
         (
             plugins("preBind: {disabled: [{name: VolumeBinding}]}"),

@@ -198,7 +198,7 @@ async fn pods_with_another_priority_than_their_group_are_refused() {
         )
         .await;
     cluster
-        .group_is("g", "SchedulerError", "got 2000001000 and 0")
+        .group_is("g", "SchedulerError", r#"got 2000001000 ("g-1") and 0"#)
         .await;
     assert_eq!(cluster.bound_in("g").await, 0);
     cluster.remove("g-1").await;

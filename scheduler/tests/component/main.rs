@@ -5,6 +5,7 @@ mod claim_status;
 mod devices;
 mod gangs;
 mod profiles;
+mod resizes;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;

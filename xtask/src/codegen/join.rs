@@ -15,6 +15,9 @@ const EMBEDDED_MAX: usize = 2;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
+/// The response of `/version`, which is the only definition that is never sent as protobuf.
+const VERSION_INFO: &str = "io.k8s.apimachinery.pkg.version.Info";
+
 /// The OpenAPI definitions that are scalar values, each with its type name in the schema table.
 const SCALARS: [(&str, &str); 10] = [
     ("io.k8s.apimachinery.pkg.api.resource.Quantity", "quantity"),
@@ -93,6 +96,9 @@ fn section(
 ) -> anyhow::Result<String> {
     let mut text = String::new();
     let message = messages.get(name);
+    if message.is_none() && name != VERSION_INFO {
+        bail!("no protobuf message has this name, so its fields would have no tags");
+    }
     let atomic = message.is_some_and(|message| has(&message.markers, "structType", "atomic"));
     let flags = if atomic { "\tatomic" } else { "" };
     writeln!(
@@ -163,7 +169,7 @@ fn line(json: &str, field: &Field, proto_field: Option<&ProtoField<'_>>) -> anyh
     let mut flags: Vec<String> = Vec::new();
     let empty = Markers::new();
     let markers = proto_field.map_or(&empty, |proto_field| proto_field.markers);
-    if is_required(json, field, markers) {
+    if field.required {
         flags.push("required".to_owned());
     }
     let declared = match proto_field {
@@ -193,16 +199,6 @@ fn line(json: &str, field: &Field, proto_field: Option<&ProtoField<'_>>) -> anyh
     flags.dedup();
     let tags = proto_field.map_or("0", |proto_field| proto_field.tags.as_str());
     Ok(format!("{json}\t{shape}\t{tags}\t{}\n", flags.join(" ")))
-}
-
-/// Whether the table marks a field as required, which keeps its zero value in stored objects. That follows the Rust types
-/// of k8s-openapi, which differ from upstream's document in a few fields.
-fn is_required(json: &str, field: &Field, markers: &Markers) -> bool {
-    match json {
-        "metadata" | "eventTime" => false,
-        "name" => field.required || has(markers, "default", "\"\""),
-        _ => field.required,
-    }
 }
 
 fn default(value: &str) -> anyhow::Result<String> {

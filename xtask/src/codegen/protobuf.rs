@@ -95,6 +95,8 @@ fn definition(protobuf_name: &str) -> String {
     protobuf_name
         .replacen("k8s.io", "io.k8s", 1)
         .replace('_', "-")
+        // The types of CRDs have moved to a module of their own, but kept their OpenAPI names.
+        .replacen(".apiextensions-api.", ".apiextensions-apiserver.", 1)
 }
 
 /// Normalizes a field name for comparison: lower case, without hyphens and underscores. For example,

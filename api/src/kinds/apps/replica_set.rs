@@ -9,7 +9,7 @@ use super::workload::{
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, set};
 use crate::kinds::core::pod;
-use crate::kinds::table;
+use crate::kinds::{table, workload_annotations};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
     Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
@@ -83,11 +83,17 @@ impl Strategy for ReplicaSet {
         }
     }
 
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        workload_annotations::validate_new(object, errors);
+    }
+
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        workload_annotations::validate_change(&workload_annotations::PAIR, new, old, errors);
         validate_selector_stays(new, old, errors);
     }
 
-    fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
+    fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        workload_annotations::validate_change(&workload_annotations::PAIR, new, old, errors);
         validate_status_counts(new.at("status"), errors);
     }
 

@@ -8,7 +8,7 @@ use crate::cron::{self, Schedule};
 use crate::field::{Errors, FieldError, Path};
 use crate::json::{Get, default_to, object_at};
 use crate::kinds::apps::workload::{pod_name_warning, validate_non_negative};
-use crate::kinds::table;
+use crate::kinds::{table, workload_annotations};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
     Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
@@ -153,8 +153,8 @@ fn validate_spec(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     let at = path.child("concurrencyPolicy");
     let policies = ["Allow", "Forbid", "Replace"];
     errors.one_of(&at, spec.text("concurrencyPolicy"), &policies);
-    let at = path.child("jobTemplate.spec");
-    validate_template(spec.at("jobTemplate").at("spec"), &at, errors);
+    let old_template = old.map_or(&Value::Null, |old| old.at("jobTemplate"));
+    validate_template(spec.at("jobTemplate"), old_template, errors);
     let limits = ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"];
     validate_non_negative(spec, &path, &limits, errors);
 }
@@ -203,8 +203,12 @@ fn validate_time_zone(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-fn validate_template(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
-    job::validate::spec(spec, path, errors);
+/// Validates a CronJob's `spec.jobTemplate`. `old` is the stored template, or null for a new CronJob.
+fn validate_template(template: &Value, old: &Value, errors: &mut Errors) {
+    let spec = template.at("spec");
+    let path = Path::new("spec.jobTemplate.spec");
+    job::validate::spec(spec, &path, errors);
+    workload_annotations::validate_job_template(template, old, errors);
     if let Some(selector) = spec.opt("selector") {
         let detail = "`selector` will be auto-generated";
         errors.invalid(&path.child("selector"), selector, detail);

@@ -138,6 +138,7 @@ impl Strategy for Job {
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        validate::annotations_change(new, old, errors);
         status::validate(new, old, errors);
     }
 

@@ -101,10 +101,6 @@ impl Strategy for CertificateSigningRequest {
         validate(object, None, WritePath::Main, errors);
     }
 
-    fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        validate(new, Some(old), WritePath::Main, errors);
-    }
-
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
         validate(new, Some(old), WritePath::Status, errors);
     }

@@ -10,12 +10,14 @@ use jiff::Timestamp;
 
 use super::pem;
 use super::signer::validate_signer_name;
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::rules::certificates::bundle_prefix;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, KindProperties, NameRule, ResourceDescriptor, Strategy, immutable,
+    Column, Fields, Generation, KindProperties, NameRule, ResourceDescriptor, Strategy,
+    declared_immutable,
 };
 use crate::validation::names;
 
@@ -50,6 +52,7 @@ static PROPERTIES: KindProperties = KindProperties {
     // Here a ClusterTrustBundle's name is only required to be a valid URL path segment. The other rules for the name
     // depend on the bundle's signer, so `name_errors` checks them.
     name: NameRule::PathSegment,
+    generation: Generation::SpecWith(Feature::CertificateKindsGeneration),
     unconditional_update: false,
     ..KindProperties::CLUSTER
 };
@@ -86,12 +89,14 @@ impl Strategy for ClusterTrustBundle {
         if new.at("spec").at("trustBundle") != old.at("spec").at("trustBundle") {
             self.validate_new(new, errors);
         }
-        immutable(
-            &signer_of(new).into(),
-            &signer_of(old).into(),
-            &Path::new("spec.signerName"),
-            errors,
-        );
+        errors.declarative(|errors| {
+            declared_immutable(
+                &signer_of(new).into(),
+                &signer_of(old).into(),
+                &Path::new("spec.signerName"),
+                errors,
+            );
+        });
     }
 
     fn add_fields<'a>(&self, object: &'a Value, fields: &mut Fields<'a>) {

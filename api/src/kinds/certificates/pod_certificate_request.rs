@@ -10,14 +10,15 @@ use jiff::Timestamp;
 
 pub use self::status::start_error;
 use super::signer::{validate_signer_name, validate_user_annotations};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, set};
 use crate::kinds::table::label_map;
 use crate::rules::certificates::lifetime_seconds;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, KindProperties, ResourceDescriptor, Strategy, Subresource, immutable_field,
-    keep_client_metadata,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource,
+    immutable_field, keep_client_metadata,
 };
 use crate::validation::names;
 
@@ -57,6 +58,7 @@ struct PodCertificateRequest;
 
 static PROPERTIES: KindProperties = KindProperties {
     status: true,
+    generation: Generation::SpecWith(Feature::CertificateKindsGeneration),
     unconditional_update: false,
     ..KindProperties::NAMESPACED
 };

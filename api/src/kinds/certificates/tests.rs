@@ -7,10 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use corten_json::{Value, json};
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, IsCa, KeyPair, date_time_ymd};
 
+use super::certificate_signing_request::DESCRIPTOR as SIGNING_REQUESTS;
 use super::cluster_trust_bundle::DESCRIPTOR as BUNDLES;
 use super::pod_certificate_request::DESCRIPTOR as REQUESTS;
-use crate::field::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, create_at, update, with};
 use crate::kinds::core::pod::DESCRIPTOR as PODS;
+use crate::level::ApiLevel;
 use crate::strategy::Operation;
 
 /// Asserts that `errors` is exactly one error that contains `expected`, or is empty if `expected` is empty.
@@ -149,6 +151,44 @@ fn a_request_proves_possession_of_a_strong_key_and_never_changes() {
 }
 
 #[test]
+fn a_pod_certificate_request_may_have_an_ml_dsa_key_from_level_38() {
+    let mut der = stub(&KeyPair::generate_for(&rcgen::PKCS_ML_DSA_44).unwrap());
+    check(&create(REQUESTS.strategy, request(&der)), "");
+    let errors = create_at(ApiLevel::V37, REQUESTS.strategy, request(&der));
+    check(&errors, "unknown public key type");
+    *der.last_mut().unwrap() ^= 1;
+    let errors = create(REQUESTS.strategy, request(&der));
+    check(&errors, "invalid signature");
+}
+
+#[test]
+fn a_signing_request_may_not_have_an_ml_dsa_key() {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ML_DSA_44).unwrap();
+    let request = CertificateParams::default().serialize_request(&key);
+    let encoded = STANDARD.encode(request.unwrap().pem().unwrap());
+    let object = json!({"metadata": {"name": "r"},
+        "spec": {"request": encoded, "signerName": "a.b/c", "usages": ["digital signature"]}});
+    let errors = create(SIGNING_REQUESTS.strategy, object);
+    check(&errors, "ML-DSA keys cannot be used for requests");
+}
+
+#[test]
+fn bundles_and_requests_have_a_generation_from_level_38() {
+    for strategy in [BUNDLES.strategy, REQUESTS.strategy] {
+        let generations = ApiLevel::ALL.map(|level| {
+            let mut object = json!({"metadata": {"name": "a"}});
+            Operation::Create.prepare_at(level, strategy, &mut object);
+            object["metadata"]["generation"].as_i64()
+        });
+        assert_eq!(generations, [None, None, Some(1)]);
+    }
+    let old = json!({"metadata": {"generation": 1}, "spec": {"trustBundle": "a"}});
+    let mut new = with(old.clone(), "/spec/trustBundle", json!("b"));
+    Operation::Update(&old).prepare(BUNDLES.strategy, &mut new);
+    assert_eq!(new["metadata"]["generation"], 2);
+}
+
+#[test]
 fn an_issued_certificate_fits_the_request_and_is_final() {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let other = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
@@ -181,7 +221,7 @@ fn an_issued_certificate_fits_the_request_and_is_final() {
         ("/beginRefreshAt", time(9), "10 minutes after"),
         ("/beginRefreshAt", time(51), "10 minutes before"),
         ("/conditions", conditions("Denied"), "must be empty"),
-        ("/conditions", conditions("Other"), "conditions.[0].type"),
+        ("/conditions", conditions("Other"), "conditions[0].type"),
         ("/conditions", Value::Null, "unless transitioning"),
     ] {
         check(

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, object_at};
 use crate::quantity::{Format, Quantity};
+use crate::rules::resources::is_limit_only;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
 use crate::validation::names;
@@ -123,6 +124,13 @@ fn validate_item(item: &Value, path: &Path<'_>, errors: &mut Errors) {
         for (name, _) in item.entries(map) {
             names.insert(name);
             let at = at.key(name);
+            if is_limit_only(name) {
+                let detail = format!(
+                    "{name} may only be specified in pod and container limits, not in a LimitRange"
+                );
+                errors.forbidden(&at, detail);
+                continue;
+            }
             errors.invalid_each(&at, name, names::qualified_name(name));
             let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage" | "storage")
                 || name.starts_with("hugepages-");
@@ -267,6 +275,10 @@ mod tests {
             (
                 json!({"type": "Pod", "default": {"cpu": "1"}}),
                 "spec.limits[0].default: Forbidden: may not be specified when `type` is 'Pod'",
+            ),
+            (
+                json!({"type": "Pod", "max": {"swap": "1Gi"}}),
+                "spec.limits[0].max[swap]: Forbidden: swap may only be specified in pod and container limits, not in a LimitRange",
             ),
             (
                 json!({"type": "PersistentVolumeClaim"}),

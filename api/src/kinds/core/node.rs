@@ -51,6 +51,9 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
+/// The maximum length of a Node's `spec.podPreemptionPolicy.disableResizePreemption`. Upstream has the same limit.
+const PREEMPTION_OWNERS_MAX: usize = 20;
+
 /// The fields of a Node's `status.nodeInfo` that are always present, even if empty.
 const NODE_INFO: [&str; 10] = [
     "machineID",
@@ -143,6 +146,9 @@ impl Strategy for Node {
                 "may specify no more than one CIDR for each IP family",
             );
         }
+        errors.declarative(|errors| {
+            validate_preemption_policy(spec.at("podPreemptionPolicy"), errors);
+        });
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -166,9 +172,12 @@ impl Strategy for Node {
         let new = new.at("spec");
         let old = old.at("spec");
         let path = Path::new("spec");
-        // Unlike in upstream, an update may append a pod CIDR of the second IP family. See
-        // docs/decisions/0022-dual-stack.md.
-        if !new.list("podCIDRs").starts_with(old.list("podCIDRs")) {
+        if new.is_empty_at("podCIDRs") && !old.is_empty_at("podCIDRs") {
+            let detail = "field cannot be cleared once set";
+            errors.invalid(&path.child("podCIDRs"), &Value::Null, detail);
+        } else if !new.list("podCIDRs").starts_with(old.list("podCIDRs")) {
+            // Unlike in upstream, an update may append a pod CIDR of the second IP family. See
+            // docs/decisions/0022-dual-stack.md.
             errors.forbidden(
                 &path.child("podCIDRs"),
                 "node updates may not change podCIDR except from \"\" to valid",
@@ -180,18 +189,12 @@ impl Strategy for Node {
             } else {
                 "modified"
             };
-            errors.invalid(
-                &path.child("providerID"),
-                &Value::Null,
-                format!("field cannot be {change} once set"),
-            );
+            let at = path.child("providerID");
+            let detail = format!("field cannot be {change} once set");
+            errors.declarative(|errors| errors.invalid(&at, &Value::Null, detail));
         }
         if new.text("externalID") != old.text("externalID") {
-            errors.forbidden(
-                &Path::new("[]"),
-                "node updates may only change labels, taints, or capacity (or configSource, if the \
-                 DynamicKubeletConfig feature gate is enabled)",
-            );
+            errors.forbidden(&path.child("externalID"), "may not be updated");
         }
     }
 
@@ -302,6 +305,23 @@ fn address<'a>(status: &'a Value, kind: &str) -> &'a str {
         .iter()
         .find(|a| a.text("type") == kind);
     found.map_or("<none>", |a| a.text("address"))
+}
+
+/// Validates a Node's `spec.podPreemptionPolicy`, which lists the owners that have turned off preemption for resizes.
+fn validate_preemption_policy(policy: &Value, errors: &mut Errors) {
+    let path = Path::new("spec.podPreemptionPolicy.disableResizePreemption");
+    let owners = policy.strings("disableResizePreemption");
+    if owners.len() > PREEMPTION_OWNERS_MAX {
+        return errors.too_many(&path, owners.len(), PREEMPTION_OWNERS_MAX);
+    }
+    for (i, owner) in owners.iter().enumerate() {
+        errors.invalid_each(&path.index(i), owner, names::qualified_name(owner));
+    }
+    for (i, owner) in owners.iter().enumerate() {
+        if owners[..i].contains(owner) {
+            errors.duplicate(&path.index(i), owner.as_str());
+        }
+    }
 }
 
 fn validate_taints(taints: &[Value], path: &Path<'_>, errors: &mut Errors) {
@@ -416,5 +436,34 @@ mod tests {
         let errors = create(&Node, with(node(), "/status", status));
         assert_eq!(errors.len(), 1, "{errors:?}");
         assert!(errors[0].starts_with("status.allocatable.cpu: Invalid"));
+    }
+
+    #[test]
+    fn pod_cidrs_cannot_be_cleared() {
+        let old = with(node(), "/spec/podCIDRs", json!(["10.244.0.0/24"]));
+        assert_eq!(
+            update(&Node, node(), old),
+            ["spec.podCIDRs: Invalid value: null: field cannot be cleared once set"]
+        );
+    }
+
+    #[test]
+    fn resize_preemption_is_disabled_by_at_most_20_distinct_label_keys() {
+        let check = |owners: Vec<&str>| {
+            let owners = Vec::from_iter(owners.into_iter().map(Value::from));
+            let policy = json!({"disableResizePreemption": Value::from(owners)});
+            create(&Node, with(node(), "/spec/podPreemptionPolicy", policy)).concat()
+        };
+        let path = "spec.podPreemptionPolicy.disableResizePreemption";
+        assert_eq!(check(vec!["a", "example.com/a"]), "");
+        assert!(check(vec!["-"]).starts_with(&format!("{path}[0]: Invalid value")));
+        assert_eq!(
+            check(vec!["a", "a"]),
+            format!("{path}[1]: Duplicate value: \"a\"")
+        );
+        assert_eq!(
+            check(vec!["a"; 21]),
+            format!("{path}: Too many: 21: must have at most 20 items")
+        );
     }
 }

@@ -37,7 +37,7 @@ const DEPRECATED: &[(&str, &str)] = &[
     ),
     (
         "node-role.kubernetes.io/master",
-        "use \"node-role.kubernetes.io/control-plane\" instead",
+        "deprecated since v1.20; use \"node-role.kubernetes.io/control-plane\" instead",
     ),
 ];
 

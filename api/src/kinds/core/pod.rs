@@ -8,6 +8,7 @@ mod annotations;
 mod defaults;
 mod device_status;
 mod generations;
+mod http_protocol;
 mod label_keys;
 mod pod_level;
 mod resize;
@@ -41,6 +42,7 @@ use crate::strategy::{
     Column, Fields, Generation, GracefulDelete, KindProperties, Operation, Request,
     ResourceDescriptor, Strategy, Subresource, keep_but_metadata, keep_client_metadata,
 };
+use crate::validation::names;
 
 /// `pods` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -136,12 +138,20 @@ impl Strategy for Pod {
         }
     }
 
+    fn default_for_level(&self, new: &mut Value, old: &Value, level: ApiLevel) {
+        http_protocol::default(new, old, level);
+    }
+
     fn prepare_for_level(&self, new: &mut Value, operation: Operation<'_>, level: ApiLevel) {
         if matches!(operation, Operation::Create) {
             // Apply the defaults again, because admission may have added containers, volumes or a service account.
             self.default(new);
         }
+        self.default_for_level(new, operation.old().unwrap_or(&Value::Null), level);
         pod_level::prepare(new, operation, level);
+        if let Operation::Subresource(resize::RESIZE, old) = operation {
+            resize::prepare_volumes(new, old, level);
+        }
     }
 
     fn init(&self, object: &mut Value) {
@@ -216,6 +226,11 @@ impl Strategy for Pod {
             );
         }
         validate_spec(spec, &path, errors);
+        // Only a pod template may have an empty `runtimeClassName`. A node would wait for a class of that name.
+        if spec.opt_text("runtimeClassName") == Some("") {
+            let at = path.child("runtimeClassName");
+            errors.invalid_each(&at, "", names::subdomain("", false));
+        }
         validate::validate_volumes_of_pod(object, errors);
         validate::validate_devices_of_pod(spec, &path, errors);
         annotations::validate_new(object, errors);

@@ -103,15 +103,12 @@ impl Strategy for ResourceQuota {
         set(object, "status", json!({}));
     }
 
-    fn validate(&self, object: &Value, errors: &mut Errors) {
-        let spec = object.at("spec");
-        let path = Path::new("spec");
-        validate_quantities(spec, "hard", &path, errors);
-        validate_scopes(spec, &path, errors);
-        validate_selector(spec, &path, errors);
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        validate_spec(object.at("spec"), &Value::Null, errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        validate_spec(new.at("spec"), old.at("spec"), errors);
         let sorted = |object: &Value| {
             let mut scopes = object.at("spec").list("scopes").to_vec();
             scopes.sort_by_key(|scope| scope.as_str().unwrap_or_default().to_owned());
@@ -125,11 +122,13 @@ impl Strategy for ResourceQuota {
         );
     }
 
-    fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
+    fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let path = Path::new("status");
-        for which in ["hard", "used"] {
-            validate_quantities(new.at("status"), which, &path, errors);
-        }
+        let status = new.at("status");
+        // The quota controller copies `spec.hard` to `status.hard`, so a value that the spec has is valid there too.
+        let stored = [old.at("status"), old.at("spec")];
+        validate_quantities(status, "hard", &stored, &path, errors);
+        validate_quantities(status, "used", &[old.at("status")], &path, errors);
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -158,7 +157,23 @@ impl Strategy for ResourceQuota {
     }
 }
 
-fn validate_quantities(holder: &Value, which: &str, path: &Path<'_>, errors: &mut Errors) {
+/// Validates a quota's spec. `old` is the stored spec, or null for a new quota.
+fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
+    let path = Path::new("spec");
+    validate_quantities(spec, "hard", &[old], &path, errors);
+    validate_scopes(spec, &path, errors);
+    validate_selector(spec, &path, errors);
+}
+
+/// Validates the map of quantities that `holder` has in the field `which`. A quantity is not checked if one of the
+/// objects in `stored` has an equal one in the same place.
+fn validate_quantities(
+    holder: &Value,
+    which: &str,
+    stored: &[&Value],
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     for (name, value) in holder.entries(which) {
         let at = path.child(which);
         let at = at.key(name);
@@ -173,6 +188,10 @@ fn validate_quantities(holder: &Value, which: &str, path: &Path<'_>, errors: &mu
         let Ok(quantity) = Quantity::from_json(value) else {
             continue;
         };
+        let before = |old: &Value| Quantity::from_json(old.at(which).at(name)).ok();
+        if stored.iter().any(|old| before(old) == Some(quantity)) {
+            continue;
+        }
         if quantity.is_negative() {
             errors.invalid(&at, value, "must be greater than or equal to 0");
         } else if (WHOLE.contains(&name) || name.starts_with("count/")) && !quantity.is_integer() {
@@ -295,6 +314,13 @@ mod tests {
             scoped(json!(["NotTerminating"])),
         );
         assert_eq!(changed.len(), 1, "{changed:?}");
+    }
+
+    #[test]
+    fn an_update_may_keep_an_invalid_quantity_but_not_change_it() {
+        let of = |pods: &str| quota(json!({"hard": {"pods": pods}}));
+        assert_eq!(update(&ResourceQuota, of("0.5"), of("500m")), [""; 0]);
+        assert_eq!(update(&ResourceQuota, of("600m"), of("500m")).len(), 1);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::rules::ingress::{HTPASSWD_FIELD, HTPASSWD_KEY, KEY_PAIR_FIELD};
 use crate::rules::keys::SECRET_TYPE_TLS;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
+    Column, Fields, KindProperties, ResourceDescriptor, Strategy, declared_immutable, duration,
 };
 use crate::validation::names;
 
@@ -74,7 +74,9 @@ impl Strategy for Secret {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        immutable(new.at("type"), old.at("type"), &Path::new("type"), errors);
+        errors.declarative(|errors| {
+            declared_immutable(new.at("type"), old.at("type"), &Path::new("type"), errors);
+        });
         validate_immutable(new, old, &["data"], errors);
     }
 
@@ -200,7 +202,7 @@ mod tests {
     fn type_is_immutable_and_selectable() {
         let old = secret("a", json!({}));
         let errors = update(&Secret, with(old.clone(), "/type", json!("b")), old.clone());
-        assert_eq!(errors, ["type: Invalid value: \"b\": field is immutable"]);
+        assert_eq!(errors, ["type: Invalid value: null: field is immutable"]);
         assert_eq!(Fields::of(&Secret, &old).get("type"), Some("a"));
     }
 }

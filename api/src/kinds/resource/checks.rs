@@ -7,10 +7,13 @@ use corten_json::Value;
 
 use super::formats::{self, DRIVER_BYTES_MAX, POOL_NAME_BYTES_MAX};
 use crate::features::Feature;
+use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::storage::validate_driver_name;
+use crate::quantity::Quantity;
 use crate::rules::devices::selector::Compiler;
+use crate::rules::devices::{SKIP_ALL, SKIP_PREPARE, SKIP_UNPREPARE};
 use crate::validation::declarative::long_name;
 use crate::validation::names;
 use crate::validation_rules::check_syntax_level;
@@ -20,6 +23,8 @@ pub(super) const CONDITIONS_MAX: usize = 8;
 const BINDING_CONDITIONS_MAX: usize = 4;
 /// The maximum length of the name of a device attribute or capacity, without its domain.
 const IDENTIFIER_BYTES_MAX: usize = 32;
+/// The maximum number of capacities that a claim's request asks for, or that an allocated device consumes.
+const CAPACITIES_MAX: usize = 32;
 const SELECTORS_MAX: usize = 32;
 const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
 /// The maximum size of opaque driver parameters, in bytes.
@@ -95,8 +100,9 @@ pub(super) fn qualified_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
                 identifier(id, path, errors);
             }
         }
-        // An attribute or capacity name with more than one slash is accepted without further checks, because upstream
-        // accepts it (`pkg/apis/resource/validation/validation.go`).
+        _ if Feature::DRAStrictValidation.is_on(errors.level()) => {
+            errors.invalid(path, name, "must not contain more than one slash");
+        }
         _ => {}
     }
 }
@@ -162,6 +168,53 @@ pub(super) fn binding_conditions(device: &Value, path: &Path<'_>, errors: &mut E
                 device.at(key),
                 format!("{key} are required to use {other}"),
             );
+        }
+    }
+}
+
+/// Validates the amounts of device capacities in the field `key` of `holder`, which is at `path`.
+pub(super) fn capacities(holder: &Value, key: &str, path: &Path<'_>, errors: &mut Errors) {
+    if !Feature::DRAStrictValidation.is_on(errors.level()) {
+        return;
+    }
+    let at = path.child(key);
+    for (name, _) in holder.entries(key) {
+        qualified_name(name, &at, errors);
+    }
+    let count = holder.entries(key).count();
+    if count > CAPACITIES_MAX {
+        return errors.too_many(&at, count, CAPACITIES_MAX);
+    }
+    for (name, amount) in holder.entries(key) {
+        non_negative(amount, &at.key(name), errors);
+    }
+}
+
+/// Checks that the quantity `amount` is absent or not negative.
+pub(super) fn non_negative(amount: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if let Ok(amount) = Quantity::from_json(amount)
+        && amount.is_negative()
+    {
+        errors.invalid(path, amount.to_string(), NOT_NEGATIVE);
+    }
+}
+
+/// Validates the `skipNodeOperations` of a ResourceSlice's spec or of a device in a claim's allocation.
+pub(super) fn skipped_operations(holder: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let key = "skipNodeOperations";
+    let at = path.child(key);
+    let names = || holder.list(key).iter().filter_map(Value::as_str);
+    let skips = |operation: &str| names().any(|name| name == operation);
+    if skips(SKIP_PREPARE) && !skips(SKIP_UNPREPARE) && !skips(SKIP_ALL) {
+        let detail =
+            format!("{SKIP_PREPARE} cannot be skipped unless {SKIP_UNPREPARE} is also skipped");
+        errors.invalid(&at, holder.at(key), detail);
+    }
+    unique(names(), &at, errors);
+    let supported = [SKIP_ALL, SKIP_PREPARE, SKIP_UNPREPARE];
+    for (i, name) in names().enumerate() {
+        if !supported.contains(&name) {
+            errors.not_supported(&at.index(i), name, &supported);
         }
     }
 }
@@ -250,6 +303,7 @@ mod tests {
             ("a/", 1),
             ("1a", 1),
             ("a-b", 1),
+            ("a/b/c", 1),
         ] {
             assert_eq!(details(qualified_name, name), expected, "{name}");
         }

@@ -2,7 +2,9 @@
 
 use corten_json::Value;
 
-use super::checks::{bounded, configuration, fully_qualified_name, label, selectors, unique};
+use super::checks::{
+    bounded, capacities, configuration, fully_qualified_name, label, selectors, unique,
+};
 use super::taints::{default_tolerations, validate_tolerations};
 use crate::features::Feature;
 use crate::field::{Errors, Path};
@@ -205,4 +207,6 @@ fn validate_devices(
         mode => errors.not_supported(&path.child("allocationMode"), mode, &["All", "ExactCount"]),
     }
     validate_tolerations(request, path, errors);
+    let at = path.child("capacity");
+    capacities(request.at("capacity"), "requests", &at, errors);
 }

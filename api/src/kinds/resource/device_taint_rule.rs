@@ -5,6 +5,7 @@ use jiff::Timestamp;
 
 use super::checks::{CONDITIONS_MAX, bounded, label, pool_name};
 use super::taints::{default_time, validate_taint};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, remove, set};
 use crate::kinds::conditions::validate_conditions;
@@ -39,6 +40,9 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     ],
     strategy: &DeviceTaintRule,
 };
+
+const EMPTY_SELECTOR: &str = "spec.deviceSelector: an empty selector matches every device from every driver in the \
+    cluster; set `all: true` to make this explicit and silence this warning";
 
 struct DeviceTaintRule;
 
@@ -96,6 +100,14 @@ impl Strategy for DeviceTaintRule {
         );
     }
 
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        validate_all_devices(object.at("spec"), &Value::Null, errors);
+    }
+
+    fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        validate_all_devices(new.at("spec"), old.at("spec"), errors);
+    }
+
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
         let conditions = new.at("status").list("conditions");
         let at = Path::new("status.conditions");
@@ -114,5 +126,30 @@ impl Strategy for DeviceTaintRule {
             duration::age(taint.at("timeAdded"), now).into(),
             duration::age(meta.at("creationTimestamp"), now).into(),
         ]
+    }
+}
+
+/// Checks the two ways in which a rule's `spec` can select all devices: `all` must be true and stand alone, and an empty
+/// selector gets a warning. `old` is the stored spec, or null for a new rule.
+fn validate_all_devices(spec: &Value, old: &Value, errors: &mut Errors) {
+    let path = Path::new("spec.deviceSelector");
+    let selector = spec.at("deviceSelector");
+    let is_on = Feature::DeviceTaintSelectorAll.is_on(errors.level());
+    if is_on && spec.has("deviceSelector") && spec.is_empty_at("deviceSelector") {
+        errors.warn(EMPTY_SELECTOR.to_owned());
+    }
+    if !selector.has("all") {
+        return;
+    }
+    if !is_on && !old.at("deviceSelector").has("all") {
+        return errors.forbidden(&path.child("all"), "requires API level 38");
+    }
+    for key in ["driver", "pool", "device"] {
+        if selector.has(key) {
+            errors.forbidden(&path.child(key), "may not be set when all is set");
+        }
+    }
+    if !selector.flag("all") {
+        errors.invalid(&path.child("all"), false, "must not be equal to false");
     }
 }

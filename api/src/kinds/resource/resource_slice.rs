@@ -8,8 +8,8 @@ mod request_policy;
 use corten_json::Value;
 use jiff::Timestamp;
 
-use self::device::validate_device;
-use super::checks::{bounded, pool_name, unique};
+use self::device::{is_large, validate_device};
+use super::checks::{bounded, pool_name, skipped_operations, unique};
 use super::taints::default_time;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, object_at};
@@ -45,8 +45,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 };
 
 const DEVICES_MAX: usize = 128;
-/// The maximum number of devices in a ResourceSlice if any of its devices has taints or consumes counters, which take
-/// much space.
+/// The maximum number of devices in a ResourceSlice if any of its devices has taints, list attributes or counters,
+/// which take much space.
 const LARGE_DEVICES_MAX: usize = 64;
 
 struct ResourceSlice;
@@ -77,39 +77,15 @@ impl Strategy for ResourceSlice {
         }
     }
 
-    fn validate(&self, object: &Value, errors: &mut Errors) {
-        let path = Path::new("spec");
-        let spec = object.at("spec");
-        validate_driver_name(spec.text("driver"), &path.child("driver"), errors);
-        pool(spec.at("pool"), &path.child("pool"), errors);
-        nodes::validate_for_slice(spec, &path, errors);
-        if !spec.is_empty_at("sharedCounters") && !spec.is_empty_at("devices") {
-            errors.invalid(
-                &path,
-                "",
-                "only one of `sharedCounters` or `devices` is allowed",
-            );
-        }
-        let is_plain = |it: &Value| it.is_empty_at("taints") && it.is_empty_at("consumesCounters");
-        let max = if spec.list("devices").iter().all(is_plain) {
-            DEVICES_MAX
-        } else {
-            LARGE_DEVICES_MAX
-        };
-        let at = path.child("devices");
-        let devices = bounded(spec.list("devices"), max, &at, errors);
-        for (i, device) in devices.iter().enumerate() {
-            validate_device(device, &at.index(i), errors);
-            nodes::validate_for_device(spec, device, &at.index(i), errors);
-        }
-        unique(devices.iter().map(|d| d.text("name")), &at, errors);
-        counters::SETS.validate(spec, &path, errors);
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        validate_spec(object.at("spec"), &Value::Null, errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let path = Path::new("spec");
         let new = new.at("spec");
         let old = old.at("spec");
+        validate_spec(new, old, errors);
         let name = new.at("pool").at("name");
         let before = old.at("pool").at("name");
         immutable(name, before, &path.child("pool").child("name"), errors);
@@ -146,6 +122,47 @@ impl Strategy for ResourceSlice {
             duration::age(meta.at("creationTimestamp"), now).into(),
         ]
     }
+}
+
+/// Validates the spec of a ResourceSlice. `old` is the stored spec, or null for a new slice. The lists of devices and of
+/// counters are validated only if they differ from the stored ones, which may have passed more lenient rules.
+fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
+    let path = Path::new("spec");
+    let is_changed = |key: &str| spec.at(key) != old.at(key);
+    validate_driver_name(spec.text("driver"), &path.child("driver"), errors);
+    pool(spec.at("pool"), &path.child("pool"), errors);
+    nodes::validate_for_slice(spec, &path, errors);
+    if !spec.is_empty_at("sharedCounters") && !spec.is_empty_at("devices") {
+        let detail = "only one of `sharedCounters` or `devices` is allowed";
+        errors.invalid(&path, "", detail);
+    }
+    let at = path.child("devices");
+    if is_changed("devices") {
+        validate_devices(spec.list("devices"), &at, errors);
+    }
+    if is_changed("devices") || is_changed("perDeviceNodeSelection") {
+        for (i, device) in spec.list("devices").iter().enumerate() {
+            nodes::validate_for_device(spec, device, &at.index(i), errors);
+        }
+    }
+    if is_changed("sharedCounters") {
+        counters::SETS.validate(spec, &path, errors);
+    }
+    skipped_operations(spec, &path, errors);
+}
+
+fn validate_devices(devices: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let max = if devices.iter().any(is_large) {
+        LARGE_DEVICES_MAX
+    } else {
+        DEVICES_MAX
+    };
+    let devices = bounded(devices, max, path, errors);
+    for (i, device) in devices.iter().enumerate() {
+        validate_device(device, &path.index(i), errors);
+    }
+    let names = devices.iter().map(|device| device.text("name"));
+    unique(names, path, errors);
 }
 
 fn pool(pool: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -210,7 +227,7 @@ mod tests {
                 "/spec/devices/0/attributes",
                 json!({"a": {"version": "1.0"}}),
                 "spec.devices[0].attributes[a].version: Invalid value: \"1.0\": must be a string compatible with \
-                 semver.org spec 2.0.0"
+                 semver.org spec 2.0.0, with at most 18 digits in numbers"
                     .to_owned(),
             ),
         ];

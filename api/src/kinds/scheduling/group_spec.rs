@@ -4,14 +4,30 @@
 
 use corten_json::Value;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::declared_immutable;
 use crate::validation::declarative::{long_name, union};
 
-/// The highest priority that a PodGroup may have, which is the highest value of a user-defined PriorityClass.
+/// The highest priority of a PodGroup before API level 38, which is the highest value of a user-defined PriorityClass.
 const PRIORITY_MAX: i64 = 1_000_000_000;
 const POLICIES: [&str; 2] = ["basic", "gang"];
+const PREEMPTION_POLICIES: [&str; 2] = ["Never", "PreemptLowerPriority"];
+
+/// Refuses the disruption mode `all` in a new PodGroup or template that is not a gang. Upstream reports this before the
+/// errors of [`validate_new`].
+pub(super) fn validate_disruption_mode(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if spec.at("disruptionMode").has("all")
+        && !spec.at("schedulingPolicy").has("gang")
+        && Feature::PodGroupDisruptionModeValidation.is_on(errors.level())
+    {
+        errors.invalid_without_value(
+            &path.child("disruptionMode"),
+            r#"cannot have "all" disruption mode when scheduling policy is other than "gang""#,
+        );
+    }
+}
 
 pub(super) fn validate_new(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let policy = spec.at("schedulingPolicy");
@@ -27,9 +43,15 @@ pub(super) fn validate_new(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         );
     }
     optional_name(spec, "priorityClassName", path, errors);
-    if let Some(priority) = spec.int("priority").filter(|it| *it > PRIORITY_MAX) {
+    if let Some(priority) = spec.int("priority").filter(|it| *it > PRIORITY_MAX)
+        && !Feature::PodGroupUnboundedPriority.is_on(errors.level())
+    {
         let detail = format!("must be less than or equal to {PRIORITY_MAX}");
         errors.invalid(&path.child("priority"), priority, detail);
+    }
+    let key = "preemptionPolicy";
+    if spec.has(key) && !PREEMPTION_POLICIES.contains(&spec.text(key)) {
+        errors.not_supported(&path.child(key), spec.text(key), &PREEMPTION_POLICIES);
     }
 }
 
@@ -54,10 +76,12 @@ pub(super) fn validate_change(new: &Value, old: &Value, path: &Path<'_>, errors:
         ),
         _ => min_count(policy, &at, errors),
     }
-    // Compare `disruptionMode` exactly. Its modes are empty objects, which `declared_immutable` would treat as absent.
-    let key = "disruptionMode";
-    if new.at(key) != old.at(key) {
-        errors.invalid(&path.child(key), &Value::Null, "field is immutable");
+    // Compare these fields exactly. `declared_immutable` would treat a mode, which is an empty object, and an empty
+    // policy as absent.
+    for key in ["disruptionMode", "preemptionPolicy"] {
+        if new.at(key) != old.at(key) {
+            errors.invalid(&path.child(key), &Value::Null, "field is immutable");
+        }
     }
     for key in ["priorityClassName", "priority"] {
         declared_immutable(new.at(key), old.at(key), &path.child(key), errors);

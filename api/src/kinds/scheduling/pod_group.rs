@@ -73,6 +73,7 @@ impl Strategy for PodGroup {
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
         let spec = object.at("spec");
         let path = Path::new("spec");
+        group_spec::validate_disruption_mode(spec, &path, errors);
         if let Some(workload) = spec.opt("workloadRef") {
             let at = path.child("workloadRef");
             required_name(

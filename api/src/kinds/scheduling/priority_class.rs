@@ -90,8 +90,9 @@ impl Strategy for PriorityClass {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        if new.int("value").unwrap_or(0) != old.int("value").unwrap_or(0) {
-            errors.forbidden(&Path::new("value"), "may not be changed in an update.");
+        let value = new.int("value").unwrap_or(0);
+        if value != old.int("value").unwrap_or(0) {
+            errors.invalid(&Path::new("value"), value, "field is immutable");
         }
         if new.text("preemptionPolicy") != old.text("preemptionPolicy") {
             errors.invalid(
@@ -147,7 +148,7 @@ mod tests {
     fn the_value_is_immutable() {
         assert_eq!(
             update(&PriorityClass, class("a", 2), class("a", 1)),
-            ["value: Forbidden: may not be changed in an update."]
+            ["value: Invalid value: 2: field is immutable"]
         );
     }
 

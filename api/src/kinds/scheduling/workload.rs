@@ -53,20 +53,16 @@ impl Strategy for Workload {
             &path,
             errors,
         );
-        let differ = |pair: &[Value]| {
-            let key = |it: &Value| (it.text("priorityClassName").to_owned(), it.int("priority"));
-            key(&pair[0]) != key(&pair[1])
-        };
-        if spec.list(TEMPLATES).windows(2).any(differ) {
-            errors.invalid(
-                &path,
-                &Value::Null,
-                "detected multiple priority configurations",
-            );
-        }
     }
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        let templates = object.at("spec").list(TEMPLATES);
+        let path = Path::new("spec.podGroupTemplates");
+        let keys = ["priorityClassName", "priority", "preemptionPolicy"];
+        require_same_priority(templates, &keys, errors);
+        for (i, template) in templates.iter().enumerate() {
+            group_spec::validate_disruption_mode(template, &path.index(i), errors);
+        }
         if let Some(controller) = object.at("spec").opt("controllerRef") {
             let at = Path::new("spec.controllerRef");
             optional_name(controller, "apiGroup", &at, errors);
@@ -80,8 +76,6 @@ impl Strategy for Workload {
                 );
             }
         }
-        let templates = object.at("spec").list(TEMPLATES);
-        let path = Path::new("spec.podGroupTemplates");
         if templates.len() > TEMPLATES_MAX {
             return errors.too_many(&path, templates.len(), TEMPLATES_MAX);
         }
@@ -95,6 +89,8 @@ impl Strategy for Workload {
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let new = new.at("spec");
         let old = old.at("spec");
+        let keys = ["priorityClassName", "priority"];
+        require_same_priority(new.list(TEMPLATES), &keys, errors);
         let key = "controllerRef";
         declared_immutable(
             new.at(key),
@@ -120,6 +116,22 @@ impl Strategy for Workload {
         if old.iter().any(|before| namesake(new, before).is_none()) {
             errors.forbidden(&path, "item may not be removed");
         }
+    }
+}
+
+/// Requires that all `templates` agree on the fields `keys`.
+fn require_same_priority(templates: &[Value], keys: &[&str], errors: &mut Errors) {
+    let differ = |pair: &[Value]| {
+        keys.iter().any(|key| {
+            pair[0].text(key) != pair[1].text(key) || pair[0].int(key) != pair[1].int(key)
+        })
+    };
+    if templates.windows(2).any(differ) {
+        errors.invalid(
+            &Path::new("spec"),
+            &Value::Null,
+            "all priority, priorityClassName, and preemptionPolicy values must be identical, detected multiple values",
+        );
     }
 }
 

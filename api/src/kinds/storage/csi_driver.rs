@@ -11,8 +11,8 @@ use crate::json::{Get, default_absent, object_at, remove, set};
 use crate::level::ApiLevel;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, KindProperties, Operation, ResourceDescriptor, Strategy, duration,
-    immutable,
+    Column, Generation, KindProperties, Operation, ResourceDescriptor, Strategy,
+    declared_immutable, duration, immutable,
 };
 
 /// `csidrivers` of storage.k8s.io/v1.
@@ -110,14 +110,13 @@ impl Strategy for CsiDriver {
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let new = new.at("spec");
         let old = old.at("spec");
-        // The misspelt error path `spec.attachedRequired` is deliberate, because upstream has it
-        // (`pkg/apis/storage/validation/validation.go`).
-        for (key, path) in [
-            ("attachRequired", "spec.attachedRequired"),
-            ("volumeLifecycleModes", "spec.volumeLifecycleModes"),
-        ] {
-            immutable(new.at(key), old.at(key), &Path::new(path), errors);
-        }
+        let path = Path::new("spec");
+        let key = "attachRequired";
+        immutable(new.at(key), old.at(key), &path.child(key), errors);
+        let key = "volumeLifecycleModes";
+        errors.declarative(|errors| {
+            declared_immutable(new.at(key), old.at(key), &path.child(key), errors);
+        });
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -289,7 +288,12 @@ mod tests {
         let new = with(old.clone(), "/spec/attachRequired", json!(false));
         assert_eq!(
             update(&CsiDriver, new, old.clone()),
-            ["spec.attachedRequired: Invalid value: false: field is immutable"]
+            ["spec.attachRequired: Invalid value: false: field is immutable"]
+        );
+        let new = driver(json!({"volumeLifecycleModes": ["Ephemeral"]}));
+        assert_eq!(
+            update(&CsiDriver, new, old.clone()),
+            ["spec.volumeLifecycleModes: Invalid value: null: field is immutable"]
         );
         let mut made = old.clone();
         Operation::Create.prepare(&CsiDriver, &mut made);

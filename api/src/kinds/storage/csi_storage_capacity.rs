@@ -48,7 +48,11 @@ impl Strategy for CsiStorageCapacity {
         validate_label_selector(object.at("nodeTopology"), &topology, errors);
         let class = object.text("storageClassName");
         let path = Path::new("storageClassName");
-        errors.invalid_each(&path, class, names::subdomain(class, false));
+        if class.is_empty() {
+            errors.required(&path, "");
+        } else {
+            errors.invalid_each(&path, class, names::subdomain(class, false));
+        }
         if let Ok(capacity) = Quantity::from_json(object.at("capacity"))
             && capacity.is_negative()
         {
@@ -111,6 +115,10 @@ mod tests {
         assert_eq!(
             create(strategy, with(capacity(), "/capacity", json!("-1"))),
             ["capacity: Invalid value: \"-1\": must be greater than or equal to 0"]
+        );
+        assert_eq!(
+            create(strategy, with(capacity(), "/storageClassName", Value::Null)),
+            ["storageClassName: Required value"]
         );
         let silver = with(capacity(), "/storageClassName", json!("silver"));
         assert_eq!(

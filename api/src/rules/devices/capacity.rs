@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::resource::v1::{Device, DeviceCapacity};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
+use super::attributes::{effective, short_name};
 use crate::quantity::Quantity;
 use crate::rules::quantity::ResourceList;
 
@@ -23,23 +24,58 @@ pub fn amount(text: &Text) -> Quantity {
 /// How much of each of the device's capacities a claim with these capacity `requests` would consume. `None` if the
 /// device could not serve the requests even when unused.
 pub fn consumed<'d>(
+    driver: &str,
     device: &'d Device,
     requests: Option<&ResourceList>,
 ) -> Option<BTreeMap<&'d str, Quantity>> {
     let mut taken = BTreeMap::new();
-    for (name, capacity) in device.capacity.iter().flatten() {
-        let share = share_of(capacity, requests.and_then(|it| it.get(name)))?;
+    for (name, capacity, requested) in paired(driver, device, requests)? {
+        let share = share_of(capacity, requested)?;
         // Reject a share that exceeds the device's capacity. Also reject a negative share of a shared device, which
         // would leave other claims more capacity than the device has.
         if share > amount(&capacity.value) || (share.is_negative() && is_shared(device)) {
             return None;
         }
-        taken.insert(name.as_str(), share);
+        taken.insert(name, share);
     }
-    let mut names = requests.into_iter().flat_map(BTreeMap::keys);
-    names
-        .all(|name| taken.contains_key(name.as_str()))
-        .then_some(taken)
+    Some(taken)
+}
+
+/// Whether the device has at least the capacities in `requests`, regardless of its request policies. That is all that
+/// admin access needs, because it consumes nothing.
+pub fn is_large_enough(driver: &str, device: &Device, requests: Option<&ResourceList>) -> bool {
+    paired(driver, device, requests).is_some_and(|pairs| {
+        pairs.into_iter().all(|(_, capacity, requested)| {
+            let possible = Quantity::ZERO..=amount(&capacity.value);
+            requested.is_none_or(|text| possible.contains(&amount(text)))
+        })
+    })
+}
+
+/// The name of a device's capacity, that capacity, and the amount of it that a request asks for.
+type Pair<'d, 'r> = (&'d str, &'d DeviceCapacity, Option<&'r Text>);
+
+/// Pairs each capacity of a device of `driver` with its entry in `requests`. Either side may omit the driver's domain from
+/// a name. `None` if `requests` names a capacity that the device lacks, or names one capacity in both ways.
+fn paired<'d, 'r>(
+    driver: &str,
+    device: &'d Device,
+    requests: Option<&'r ResourceList>,
+) -> Option<Vec<Pair<'d, 'r>>> {
+    let mut pairs: Vec<Pair<'d, 'r>> = effective(driver, device.capacity.as_ref())
+        .into_iter()
+        .map(|(name, capacity)| (name, capacity, None))
+        .collect();
+    for (name, text) in requests.into_iter().flatten() {
+        let wanted = short_name(driver, name);
+        let (_, _, requested) = pairs
+            .iter_mut()
+            .find(|(offered, _, _)| short_name(driver, offered) == wanted)?;
+        if requested.replace(text).is_some() {
+            return None;
+        }
+    }
+    Some(pairs)
 }
 
 fn share_of(capacity: &DeviceCapacity, requested: Option<&Text>) -> Option<Quantity> {
@@ -82,6 +118,9 @@ mod tests {
             (&none, json!({"a": "9"}), None),
             (&none, json!({"a": "-1"}), None),
             (&none, json!({"b": "1"}), None),
+            (&none, json!({"d.io/a": "1"}), Some("1")),
+            (&none, json!({"e.io/a": "1"}), None),
+            (&none, json!({"a": "1", "d.io/a": "1"}), None),
             (&range, json!({}), Some("1")),
             (&range, json!({"a": "1m"}), Some("500m")),
             (&range, json!({"a": "1100m"}), Some("1250m")),
@@ -91,7 +130,8 @@ mod tests {
         ] {
             let device = typed(&json!({"name": "d", "allowMultipleAllocations": true,
                 "capacity": {"a": {"value": "8", "requestPolicy": policy}}}));
-            let share = consumed(&device, Some(&typed(&requests))).map(|it| it["a"].to_string());
+            let shares = consumed("d.io", &device, Some(&typed(&requests)));
+            let share = shares.map(|shares| shares["a"].to_string());
             assert_eq!(share.as_deref(), expected, "{policy} {requests}");
         }
     }

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use corten_cel::{Bindings, Budget, Decl, Env, PER_CALL_LIMIT, Program, Type, Value};
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 
+use super::attributes::effective;
 use crate::features::Feature;
 use crate::level::ApiLevel;
 
@@ -37,7 +38,7 @@ fn environment(level: ApiLevel) -> Env {
         ("driver", string(DOMAIN_BYTES_MAX)),
         (
             "attributes",
-            by_domain(Decl::of(Type::Any).with_max_size(VALUE_BYTES_MAX)),
+            by_domain(Decl::of(attribute_type(level)).with_max_size(VALUE_BYTES_MAX)),
         ),
         ("capacity", by_domain(Decl::quantity())),
     ];
@@ -47,6 +48,15 @@ fn environment(level: ApiLevel) -> Env {
     Env::new()
         .with_bind()
         .variable("device", Decl::object("kubernetes.DRADevice", fields))
+}
+
+/// The static type of a device attribute. A selector may have this type as its result type.
+fn attribute_type(level: ApiLevel) -> Type {
+    if Feature::DRAListTypeAttributes.is_on(level) {
+        Type::Dyn
+    } else {
+        Type::Any
+    }
 }
 
 /// A compiled CEL device selector.
@@ -89,7 +99,8 @@ impl Compiler {
             _ => format!("compilation failed: {error}"),
         })?;
         match program.result_type() {
-            Type::Bool | Type::Any => Ok(Selector(program)),
+            Type::Bool => Ok(Selector(program)),
+            found if *found == attribute_type(self.level) => Ok(Selector(program)),
             other => Err(format!(
                 "must evaluate to bool or the unknown type, not {other}"
             )),
@@ -124,19 +135,7 @@ impl Selector {
 impl Selectable {
     /// Converts a device from a valid ResourceSlice of `driver` into the CEL value that selectors see.
     pub fn new(driver: &str, device: &Device) -> Selectable {
-        let attributes = by_domain(driver, &device.attributes, |attribute| {
-            let version = attribute
-                .version
-                .as_deref()
-                .and_then(|text| Value::semver(text).ok());
-            let string = attribute.string.as_deref().map(Value::from);
-            attribute
-                .int
-                .map(Value::Int)
-                .or(attribute.bool.map(Value::Bool))
-                .or(string)
-                .or(version)
-        });
+        let attributes = by_domain(driver, &device.attributes, attribute_value);
         let capacity = by_domain(driver, &device.capacity, |capacity| {
             Value::quantity(&capacity.value.0).ok()
         });
@@ -155,13 +154,31 @@ impl Selectable {
     }
 }
 
-/// Looks up a device attribute by its fully qualified `name`. A driver may leave its own domain out of the names of its
-/// attributes, so that form is found too.
-pub fn attribute<'d>(driver: &str, device: &'d Device, name: &str) -> Option<&'d DeviceAttribute> {
-    let attributes = device.attributes.as_ref()?;
-    attributes
-        .get(name)
-        .or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))
+/// Converts a device attribute into a CEL value, which is a list for a list attribute. `None` if it has no valid value.
+fn attribute_value(attribute: &DeviceAttribute) -> Option<Value<'static>> {
+    fn convert<T>(
+        one: &Option<T>,
+        list: &Option<Vec<T>>,
+        to_value: fn(&T) -> Option<Value<'static>>,
+    ) -> Option<Value<'static>> {
+        match one {
+            Some(value) => to_value(value),
+            None => list.as_ref()?.iter().map(to_value).collect(),
+        }
+    }
+    let int = convert(&attribute.int, &attribute.ints, |int| {
+        Some(Value::Int(*int))
+    });
+    let flag = convert(&attribute.bool, &attribute.bools, |flag| {
+        Some(Value::Bool(*flag))
+    });
+    let string = convert(&attribute.string, &attribute.strings, |text| {
+        Some(Value::from(text.as_str()))
+    });
+    let version = convert(&attribute.version, &attribute.versions, |text| {
+        Value::semver(text).ok()
+    });
+    int.or(flag).or(string).or(version)
 }
 
 fn by_domain<T>(
@@ -170,7 +187,7 @@ fn by_domain<T>(
     convert: fn(&T) -> Option<Value<'static>>,
 ) -> Value<'static> {
     let mut domains: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-    for (name, entry) in entries.iter().flatten() {
+    for (name, entry) in effective(driver, entries.as_ref()) {
         let (domain, name) = name.split_once('/').unwrap_or((driver, name));
         domains
             .entry(domain)
@@ -215,7 +232,8 @@ mod tests {
     fn selectors_see_typed_attributes_by_domain() {
         let device = typed(
             &json!({"name": "a", "capacity": {"memory": {"value": "2Gi"}},
-            "attributes": {"fast": {"bool": true}, "b.io/firmware": {"version": "1.2.3"}}}),
+            "attributes": {"fast": {"bool": true}, "zones": {"ints": [1, 2]}, "apis": {"versions": ["2.0.0"]},
+                "b.io/firmware": {"version": "1.2.3"}}}),
         );
         let device = Selectable::new("a.io", &device);
         let select = |source| {
@@ -226,6 +244,8 @@ mod tests {
         for source in [
             "device.attributes[device.driver].fast",
             "!device.allowMultipleAllocations",
+            "device.attributes['a.io'].zones.includes(2) && device.attributes['a.io'].fast.includes(true)",
+            "device.attributes['a.io'].apis.exists(version, version.major() == 2)",
             "cel.bind(b, device.attributes['b.io'], b.firmware.isLessThan(semver('1.10.0')))",
             "device.capacity['a.io'].memory == quantity('2048Mi')",
             "!has(device.attributes['c.io'].fast) && !('c.io' in device.attributes)",

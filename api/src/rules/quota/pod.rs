@@ -6,7 +6,9 @@ use corten_json::Value;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Quantities, one};
+use crate::features::Feature;
 use crate::json::Get;
+use crate::level::ApiLevel;
 use crate::messages::quota::Unspecified;
 use crate::meta;
 use crate::rules::devices::extended::is_device_resource;
@@ -58,14 +60,18 @@ pub(super) fn is_tracked(name: &str) -> bool {
 
 /// Finds the CPU and memory resources among a quota's `names` that some of the pod's containers do not specify. Returns
 /// a message that lists each such resource with those containers, or an empty string if nothing is missing.
-pub fn missing<'a>(pod: &Value, names: impl Iterator<Item = &'a String>) -> String {
+///
+/// The containers need not specify a request or limit that the pod has at the pod level. Below API level 38, any
+/// pod-level request or limit excuses them from all.
+pub fn missing<'a>(
+    pod: &Value,
+    names: impl Iterator<Item = &'a String>,
+    level: ApiLevel,
+) -> String {
     let spec = pod.at("spec");
-    // If the pod has any pod-level request or limit, its containers need not specify any, as in upstream
-    // (`pkg/quota/v1/evaluator/core/pods.go`).
-    if ["requests", "limits"]
-        .iter()
-        .any(|which| !spec.at("resources").is_empty_at(which))
-    {
+    let pod_level = spec.at("resources");
+    let has_pod_level = !pod_level.is_empty_at("requests") || !pod_level.is_empty_at("limits");
+    if has_pod_level && !Feature::PodLevelQuotaConstraints.is_on(level) {
         return String::new();
     }
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -79,7 +85,7 @@ pub fn missing<'a>(pod: &Value, names: impl Iterator<Item = &'a String>) -> Stri
             None => ("requests", name.as_str()),
             Some(_) => continue,
         };
-        if !matches!(plain, "cpu" | "memory") {
+        if !matches!(plain, "cpu" | "memory") || pod_level.at(which).has(plain) {
             continue;
         }
         let without =

@@ -3,6 +3,7 @@
 use corten_json::json;
 
 use super::*;
+use crate::level::ApiLevel;
 
 fn usage_text(group: &str, resource: &str, object: &Value) -> String {
     display(&usage(group, resource, object, Timestamp::UNIX_EPOCH))
@@ -126,7 +127,7 @@ fn scopes_choose_pods() {
 #[test]
 fn a_cpu_quota_requires_cpu_on_every_container() {
     let names = ["cpu", "limits.memory", "pods", "services.nodeports"].map(str::to_owned);
-    let missing = |pod: &Value| missing_in_pod(pod, names.iter());
+    let missing = |pod: &Value| missing_in_pod(pod, names.iter(), ApiLevel::V38);
     assert_eq!(
         missing(&pod(json!({"cpu": "1"}), json!({"memory": "1Mi"}))),
         ""
@@ -137,7 +138,8 @@ fn a_cpu_quota_requires_cpu_on_every_container() {
     );
     let mut whole = pod(json!({}), json!({}));
     whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
-    assert_eq!(missing(&whole), "");
+    assert_eq!(missing(&whole), "limits.memory for: c");
+    assert_eq!(missing_in_pod(&whole, names.iter(), ApiLevel::V37), "");
 }
 
 #[test]

@@ -180,3 +180,21 @@ async fn a_self_subject_review_returns_none_of_the_clients_metadata() {
         .await;
     assert_eq!(meta::name(&review.expect("answered")), "");
 }
+
+#[tokio::test]
+async fn an_access_review_loses_the_fields_of_conditional_authorization() {
+    let fixture = Fixture::new();
+    let reviewer = Reviewer {
+        authenticator: &fixture.authenticator,
+        authorizer: &fixture.authorizer,
+    };
+    let jane = User::authenticated("jane", Vec::<String>::new());
+    let review = json!({"status": {"conditionalDecision": {"type": "Allow"}},
+        "spec": {"resourceAttributes": {}, "authorizationOptions": {"handledDecisionTypes": ["Allow"]}}});
+    let answer = reviewer
+        .evaluate("SelfSubjectAccessReview", &jane, "", review)
+        .await
+        .expect("answered");
+    assert_eq!(answer["spec"], json!({"resourceAttributes": {}}));
+    assert_eq!(answer["status"], json!({"allowed": false}));
+}

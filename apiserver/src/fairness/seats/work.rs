@@ -34,6 +34,8 @@ impl WorkEstimate {
             Verb::List if query_value(query, "resourceVersion").as_deref() == Some("0") => {
                 Self::default()
             }
+            // Filling one page with the objects of a narrow shard may require scanning all objects.
+            Verb::List if query_value(query, "shardSelector").is_some() => Self::default(),
             Verb::List => Self {
                 limit: query_value(query, "limit")
                     .and_then(|limit| limit.parse().ok())
@@ -100,6 +102,7 @@ mod tests {
             ("GET", "/api/v1/namespaces/a/pods", 5),
             ("GET", "/api/v1/pods?limit=120", 2),
             ("GET", "/api/v1/pods?limit=120&labelSelector=a%3Db", 5),
+            ("GET", "/api/v1/pods?limit=120&shardSelector=x", 5),
             ("GET", "/api/v1/pods?limit=many", 5),
             ("GET", "/api/v1/pods?limit=120&resourceVersion=0", 5),
             ("GET", "/api/v1/events", 10),

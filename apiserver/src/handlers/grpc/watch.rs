@@ -39,6 +39,7 @@ pub(super) async fn open(
     let options = WatchOptions {
         label_selector: message.label_selector.clone(),
         field_selector: message.field_selector.clone(),
+        shard_selector: String::new(),
         resource_version: Some(message.resource_version.clone()),
         resource_version_match: initial_events.then_some(RevisionMatch::NotOlderThan),
         send_initial_events: initial_events.then_some(true),

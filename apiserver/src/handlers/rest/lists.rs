@@ -29,6 +29,12 @@ pub(super) async fn reply(call: &Call<'_>, list: List) -> Result<Response<Body>,
         // key without checking that it exists.
         head["metadata"]["continue"] = list.continue_token.as_deref().unwrap_or_default().into();
     }
+    // Upstream leaves `shardInfo` out of Tables (`k8s.io/apiserver/pkg/registry/rest/table.go`).
+    if let Some(shard) = &list.shard
+        && !matches!(call.accepted.view, View::Table(_))
+    {
+        head["metadata"]["shardInfo"] = json!({"selector": shard.to_string()});
+    }
     let participant = call.api.registry.lists.participant();
     let items = Items::new(list.items, ItemEncoder::new(call), participant);
     let mut response = match (call.accepted.format, call.query.pretty) {

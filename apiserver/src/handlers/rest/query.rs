@@ -33,6 +33,7 @@ pub(super) struct Query {
     kind: &'static str,
     label_selector: String,
     field_selector: String,
+    shard_selector: String,
     limit: i64,
     continue_token: String,
     pub(super) resource_version: Option<String>,
@@ -91,6 +92,7 @@ impl Query {
         match name {
             "labelSelector" => self.label_selector = value.to_owned(),
             "fieldSelector" => self.field_selector = value.to_owned(),
+            "shardSelector" => self.shard_selector = value.to_owned(),
             "limit" if lists => self.limit = number(name, value)?,
             "continue" => self.continue_token = value.to_owned(),
             "resourceVersion" => self.resource_version = Some(value.to_owned()),
@@ -207,6 +209,7 @@ impl Query {
         Ok(ListOptions {
             label_selector: self.label_selector.clone(),
             field_selector: self.field_selector.clone(),
+            shard_selector: self.shard_selector.clone(),
             limit: if whole { 0 } else { self.limit.max(0) },
             page_bytes: None,
             continue_token: self.continue_token.clone(),
@@ -219,6 +222,7 @@ impl Query {
         WatchOptions {
             label_selector: self.label_selector.clone(),
             field_selector: self.field_selector.clone(),
+            shard_selector: self.shard_selector.clone(),
             resource_version: self.resource_version.clone(),
             resource_version_match: self.resource_version_match,
             send_initial_events: self.send_initial_events,

@@ -7,6 +7,8 @@ mod lists;
 mod names;
 mod negotiation;
 mod queries;
+mod responses;
+mod shards;
 mod strictness;
 mod throttling;
 mod upstream;

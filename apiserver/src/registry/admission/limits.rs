@@ -19,8 +19,8 @@ fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
         .collect()
 }
 
-/// Whether an update is exempt from LimitRanges because the stored object `old` is terminating. Otherwise an object
-/// that violates a LimitRange created after it could never have its finalizers removed.
+/// Whether an update is exempt from LimitRanges because the stored object `old` is terminating. A LimitRange must never
+/// hold up the removal of an object's finalizers.
 pub(super) fn is_exempt(old: Option<&Value>) -> bool {
     old.is_some_and(|old| old.at("metadata").has("deletionTimestamp"))
 }
@@ -61,7 +61,7 @@ pub(super) fn validate(
     let all = registry.caches().builtin("", "limitranges").snapshot();
     all.require_complete(Some(&review.target.namespace))?;
     for range in ranges(registry, review) {
-        let errors = limit_range::violations(&range, resource, new);
+        let errors = limit_range::violations(&range, resource, new, old);
         match &errors[..] {
             [] => {}
             [error] => return Err(review.target.forbidden(error)),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_terminating_claim_is_exempt_from_limit_ranges() {
+    async fn an_unchanged_or_terminating_claim_is_exempt_from_limit_ranges() {
         let api = TestApi::start().await;
         let range = json!({
             "apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},
@@ -138,8 +138,11 @@ mod tests {
             operation: Operation::Update,
         };
         let mut claim = json!({"metadata": {"name": "c"}, "spec": {"resources": {"requests": {"storage": "2Gi"}}}});
-        assert!(validate(&api.registry, &review, Some(&claim), Some(&claim)).is_err());
-        claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         validate(&api.registry, &review, Some(&claim), Some(&claim)).unwrap();
+        let mut larger = claim.clone();
+        larger["spec"]["resources"]["requests"]["storage"] = json!("3Gi");
+        assert!(validate(&api.registry, &review, Some(&larger), Some(&claim)).is_err());
+        claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        validate(&api.registry, &review, Some(&larger), Some(&claim)).unwrap();
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an admitted object has a numeric priority; an unknown class is rejected.
 
+use corten_api::features::Feature;
 use corten_api::json::Get;
 use corten_api::messages::admission::MissingClass;
 use corten_api::status::Status;
@@ -22,15 +23,26 @@ pub(super) fn admit_pod(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} from the given PriorityClass name"
         )
     })?;
+    set_preemption_policy(review, pod, &class, "pod")
+}
+
+/// Sets `preemptionPolicy` in the spec of a pod or PodGroup to that of its `class`, and refuses another value. `kind`
+/// names the object in the error message.
+fn set_preemption_policy(
+    review: &Review<'_>,
+    object: &mut Value,
+    class: &Value,
+    kind: &str,
+) -> Result<(), Status> {
     let policy = class.opt_text("preemptionPolicy").unwrap_or(PREEMPT_LOWER);
-    match pod.at("spec").opt_text("preemptionPolicy") {
+    match object.at("spec").opt_text("preemptionPolicy") {
         Some(given) if given != policy => {
             return Err(review.target.forbidden(&format!(
-                "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
+                "the string value of PreemptionPolicy ({given}) must not be provided in {kind} spec; priority admission controller computed {policy} from the given PriorityClass name"
             )));
         }
         Some(_) => {}
-        None => pod["spec"]["preemptionPolicy"] = policy.into(),
+        None => object["spec"]["preemptionPolicy"] = policy.into(),
     }
     Ok(())
 }
@@ -81,7 +93,11 @@ pub(super) fn admit_group(
             "priority set in the pod group ({given}) must match the priority computed ({priority}) based on the priority class set in the spec"
         )
     };
-    resolve(registry, review, group, mismatch).map(drop)
+    let class = resolve(registry, review, group, mismatch)?;
+    if Feature::PodGroupPreemptionPolicy.is_on(registry.caches().level()) {
+        set_preemption_policy(review, group, &class, "pod group")?;
+    }
+    Ok(())
 }
 
 /// Resolves the PriorityClass of a pod or PodGroup and sets `priorityClassName` and `priority` in its spec. Returns the
@@ -158,6 +174,28 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(api.get("", "pods", "default", "p").await["spec"], before);
+    }
+
+    #[tokio::test]
+    async fn a_group_gets_the_preemption_policy_of_its_class_and_may_not_name_another() {
+        let api = TestApi::start().await;
+        let mut group = json!({
+            "apiVersion": "scheduling.k8s.io/v1beta1", "kind": "PodGroup", "metadata": {"name": "g"},
+            "spec": {"schedulingPolicy": {"basic": {}}},
+        });
+        let made = api
+            .create("scheduling.k8s.io", "podgroups", "default", group.clone())
+            .await;
+        assert_eq!(made["spec"]["preemptionPolicy"], "PreemptLowerPriority");
+        group["spec"]["preemptionPolicy"] = "Never".into();
+        let target = Target::of("scheduling.k8s.io", "podgroups", "default", "").unwrap();
+        let refused = api
+            .registry
+            .create(&Context::internal(), &target, group)
+            .await
+            .unwrap_err();
+        let expected = "(Never) must not be provided in pod group spec";
+        assert!(refused.message.contains(expected));
     }
 
     #[tokio::test]

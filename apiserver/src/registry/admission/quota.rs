@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use corten_api::json::Get;
+use corten_api::level::ApiLevel;
 use corten_api::messages::quota::{Amounts, Exceeded, Unspecified};
 use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
@@ -29,6 +30,7 @@ struct Charge<'a> {
     /// and pods.
     extended: &'a Quantities,
     now: Timestamp,
+    level: ApiLevel,
 }
 
 /// Charges a write to the ResourceQuotas of its namespace, or fails with 403. The write is first checked against the
@@ -60,12 +62,14 @@ pub(super) async fn charge(
     } else {
         Quantities::new()
     };
+    let level = registry.caches().level();
     if !(Charge {
         target,
         new,
         old,
         extended: &extended,
         now,
+        level,
     })
     .apply(&mut cached)?
         || review.context.dry_run
@@ -86,6 +90,7 @@ pub(super) async fn charge(
             old,
             extended: &extended,
             now,
+            level,
         }
         .apply(quotas)
     };
@@ -184,6 +189,7 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
         old,
         extended,
         now,
+        level,
     } = *charge;
     let descriptor = &target.descriptor;
     let group = descriptor.group();
@@ -206,7 +212,7 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
         && resource == "pods"
         && quota::matches_scopes(quota.at("spec"), group, resource, new)
     {
-        let missing = quota::missing_in_pod(new, hard.keys());
+        let missing = quota::missing_in_pod(new, hard.keys(), level);
         if !missing.is_empty() {
             let refusal = Unspecified {
                 quota: name,

@@ -6,11 +6,11 @@ use corten_api::features::Feature;
 use corten_api::json::Get;
 use corten_api::meta;
 use corten_api::quantity::Quantity;
-use corten_api::rules::json::spec_resources;
+use corten_api::rules::json::spec_for_resize;
 use corten_api::rules::keys::LABEL_OS;
 use corten_api::rules::node_features;
 use corten_api::rules::quantity::base_units;
-use corten_api::rules::resources::{Field, Totals, desired};
+use corten_api::rules::resources::{Field, Totals, desired, requests_differ};
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -43,9 +43,10 @@ pub(super) fn validate(
         .get("", name)
         .ok_or_else(|| refuse(format!("node {name:?} not found")))?;
     let node = node.value();
-    let spec = spec_resources(new.at("spec"));
+    let spec = spec_for_resize(new.at("spec"));
+    let before = spec_for_resize(old.at("spec"));
     let declared = node.at("status").list("declaredFeatures");
-    let mut missing = node_features::to_resize(&spec, &spec_resources(old.at("spec")));
+    let mut missing = node_features::to_resize(&spec, &before);
     missing.retain(|feature| declared.iter().all(|it| it.as_str() != Some(*feature)));
     if checks_features && !missing.is_empty() {
         let missing = missing.join(", ");
@@ -61,6 +62,9 @@ pub(super) fn validate(
         let why =
             format!("pod resize is only supported on linux nodes, node {name:?} is {system:?}");
         return Err(refuse(why).cause("UnsupportedPlatform", "", ""));
+    }
+    if !requests_differ(&spec, &before) {
+        return Ok(());
     }
     let short = shortages(
         &desired(&spec, Field::Requests),

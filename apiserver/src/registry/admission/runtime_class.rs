@@ -24,16 +24,16 @@ pub(super) async fn admit(
     pod: &mut Value,
 ) -> Result<(), Status> {
     let class = class_of(registry, review, pod).await?;
-    let overhead = class
-        .as_ref()
-        .map_or(&Value::Null, |class| class.at("overhead").at("podFixed"));
+    let overhead = class.as_ref().and_then(|class| class.opt("overhead"));
     let forbidden = |message: &str| review.target.forbidden(message);
     let given = pod.at("spec").at("overhead");
-    match (overhead.is_null(), is_empty(given)) {
-        (true, false) => return Err(forbidden(WITHOUT)),
-        (false, false) if !same_quantities(given, overhead) => return Err(forbidden(MISMATCH)),
-        (true, true) => {}
-        (false, _) => pod["spec"]["overhead"] = overhead.clone(),
+    match overhead.map(|overhead| overhead.at("podFixed")) {
+        None if !is_empty(given) => return Err(forbidden(WITHOUT)),
+        Some(fixed) if !is_empty(given) && !same_quantities(given, fixed) => {
+            return Err(forbidden(MISMATCH));
+        }
+        Some(fixed) if !is_empty(fixed) => pod["spec"]["overhead"] = fixed.clone(),
+        _ => {}
     }
     if let Some(class) = &class {
         select(class.at("scheduling").at("nodeSelector"), pod)
@@ -48,9 +48,10 @@ async fn class_of(
     review: &Review<'_>,
     pod: &Value,
 ) -> Result<Option<Value>, Status> {
-    let Some(name) = pod.at("spec").opt_text("runtimeClassName") else {
+    let name = pod.at("spec").text("runtimeClassName");
+    if name.is_empty() {
         return Ok(None);
-    };
+    }
     let Ok(target) = Target::of("node.k8s.io", "runtimeclasses", "", name) else {
         return Ok(None);
     };

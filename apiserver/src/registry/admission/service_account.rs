@@ -85,11 +85,12 @@ pub(super) async fn admit(
 
 /// Checks that a new pod, or a pod with new ephemeral containers, uses only the Secrets that its ServiceAccount lists,
 /// if the account has the annotation `kubernetes.io/enforce-mountable-secrets`. Also rejects a mirror pod that
-/// references credentials.
+/// references credentials. `old` is the stored pod of an update.
 pub(super) async fn validate(
     registry: &Registry,
     review: &Review<'_>,
     pod: &Value,
+    old: Option<&Value>,
 ) -> Result<(), Status> {
     let applies = match review.operation {
         Operation::Create => review.is("", "pods"),
@@ -117,24 +118,48 @@ pub(super) async fn validate(
     if enforced.and_then(corten_syntax::boolean::parse) != Some(true) {
         return Ok(());
     }
-    let mut spec = pod.at("spec").clone();
-    let pulls = json!({"imagePullSecrets": spec["imagePullSecrets"].take()});
-    for (part, list) in [(&spec, "secrets"), (&pulls, "imagePullSecrets")] {
-        let listed: BTreeSet<&str> = account
-            .list(list)
-            .iter()
-            .map(|it| it.text("name"))
-            .collect();
-        let unlisted = references_of(part)
-            .into_iter()
-            .filter(|(referent, secret)| *referent == Referent::Secret && !listed.contains(secret));
-        if let Some((_, secret)) = unlisted.min() {
-            return Err(review.target.forbidden(&format!(
-                "secret {secret:?} is not allowed because service account {name} does not reference that secret in {list}"
-            )));
-        }
+    refusal_of_secrets(&account, pod, old).map_or(Ok(()), |why| Err(review.target.forbidden(&why)))
+}
+
+/// Why a ServiceAccount that limits Secrets does not allow `pod`. `None` if the account lists all Secrets that the pod
+/// uses. An update may keep the Secrets of the stored pod `old`.
+fn refusal_of_secrets(account: &Value, pod: &Value, old: Option<&Value>) -> Option<String> {
+    let name = account.at("metadata").text("name");
+    let listed = |list: &str| -> BTreeSet<&str> {
+        let references = account.list(list).iter();
+        references.map(|secret| secret.text("name")).collect()
+    };
+    let mountable = listed("secrets");
+    let kept = old.map(mounted_secrets).unwrap_or_default();
+    let mut refused = mounted_secrets(pod);
+    refused.retain(|secret| !mountable.contains(secret.as_str()) && !kept.contains(secret));
+    if !refused.is_empty() {
+        let secrets = Vec::from_iter(refused.iter().map(|secret| format!("{secret:?}"))).join(" ");
+        return Some(format!(
+            "pod references secrets [{secrets}] which are not allowed because service account {name} does not reference them"
+        ));
     }
-    Ok(())
+    if old.is_some() {
+        return None;
+    }
+    let pullable = listed("imagePullSecrets");
+    let pulls = pod.at("spec").list("imagePullSecrets").iter();
+    let mut names = pulls.map(|secret| secret.text("name")).enumerate();
+    let (i, secret) = names.find(|(_, secret)| !pullable.contains(secret))?;
+    Some(format!(
+        "imagePullSecrets[{i}].name={secret:?} is not allowed because service account {name} does not reference that imagePullSecret"
+    ))
+}
+
+/// The names of the Secrets that a pod uses for anything but pulling images.
+fn mounted_secrets(pod: &Value) -> BTreeSet<String> {
+    let mut spec = pod.at("spec").clone();
+    spec["imagePullSecrets"] = Value::Null;
+    references_of(&spec)
+        .into_iter()
+        .filter(|(referent, _)| *referent == Referent::Secret)
+        .map(|(_, name)| name.to_owned())
+        .collect()
 }
 
 fn is_mirror(pod: &Value) -> bool {
@@ -292,6 +317,24 @@ mod tests {
             let mount = &pod["spec"]["containers"][0]["volumeMounts"][0];
             assert_eq!(mount.text("name") == name, is_reused);
         }
+    }
+
+    #[test]
+    fn a_pod_may_add_only_the_secrets_that_its_account_lists() {
+        let account = json!({"metadata": {"name": "robot"}, "secrets": [{"name": "listed"}]});
+        let source = |name: &str| json!({"secret": {"name": name}});
+        let sources = json!([source("b"), source("listed"), source("a")]);
+        let pod = json!({"spec": {"volumes": [{"name": "v", "projected": {"sources": sources}}]}});
+        assert_eq!(
+            refusal_of_secrets(&account, &pod, None).unwrap(),
+            r#"pod references secrets ["a" "b"] which are not allowed because service account robot does not reference them"#
+        );
+        assert_eq!(refusal_of_secrets(&account, &pod, Some(&pod)), None);
+        let pulling = json!({"spec": {"imagePullSecrets": [{"name": "listed"}]}});
+        assert_eq!(
+            refusal_of_secrets(&account, &pulling, None).unwrap(),
+            r#"imagePullSecrets[0].name="listed" is not allowed because service account robot does not reference that imagePullSecret"#
+        );
     }
 
     #[test]

@@ -86,11 +86,13 @@ fn unsupported(name: &str) -> String {
 
 /// Reads the credentials for admission webhooks that a `WebhookAdmissionConfiguration` names.
 fn credentials(settings: &Section) -> Result<Credentials, String> {
-    let fields = ["kubeConfigFile", "staticManifestsDir"];
+    let fields = ["kubeConfigFile", "staticManifestsDir", "staticOrder"];
     settings.expect_kind("WebhookAdmissionConfiguration", &[V1], &fields)?;
-    if !settings.get::<String>("staticManifestsDir")?.is_empty() {
-        let reason = "Corten does not load webhooks from files; create them through the API";
-        return Err(settings.error("staticManifestsDir", reason));
+    for field in ["staticManifestsDir", "staticOrder"] {
+        if !settings.get::<String>(field)?.is_empty() {
+            let reason = "Corten does not load webhooks from files; create them through the API";
+            return Err(settings.error(field, reason));
+        }
     }
     let path: PathBuf = settings.get("kubeConfigFile")?;
     if path.as_os_str().is_empty() {

@@ -155,7 +155,7 @@ impl FilterChain {
         let respond = self
             .admin
             .respond(request)
-            .ok_or_else(Status::no_such_path)?;
+            .ok_or_else(Status::page_not_found)?;
         Ok(respond.map(|body| body.map_err(|never| match never {}).boxed_unsync()))
     }
 

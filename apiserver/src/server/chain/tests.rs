@@ -122,13 +122,13 @@ async fn administrators_can_read_non_resource_paths() {
     let (code, version) = client.get("/version").await;
     assert_eq!(
         (code, &version["major"], &version["minor"]),
-        (200, &json!("1"), &json!("37"))
+        (200, &json!("1"), &json!("38"))
     );
     assert!(
         version["gitVersion"]
             .as_str()
             .expect("text")
-            .starts_with("v1.37.0+corten.")
+            .starts_with("v1.38.0+corten.")
     );
     assert_eq!(client.get("/api").await.1["kind"], "APIVersions");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The filter of a list or watch: namespace, label selector and field selector.
+//! The filter of a list or watch: namespace, label selector, field selector and shard.
 //!
 //! Selectors are parsed in `corten_api::selector`, not here. Invariant: a selection is decided from the index of a
 //! cached item. Only a selector on one of the rarely used fields of an Event reads the JSON.
@@ -6,18 +6,20 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use corten_api::selector::{FieldSelector, LabelSelector};
+use corten_api::selector::{FieldSelector, LabelSelector, ShardSelector};
 
 use super::Item;
 
-/// The objects that a list or watch selects, given by a namespace, a label selector and a field selector. The default
-/// selects everything.
+/// The objects that a list or watch selects, given by a namespace, a label selector, a field selector and a shard. The
+/// default selects everything.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
     /// The namespace to select. `None` means all namespaces, or a cluster-scoped kind.
     pub namespace: Option<String>,
     pub labels: LabelSelector,
     pub fields: FieldSelector,
+    /// The shard to select. `None` means all shards.
+    pub shard: Option<Arc<ShardSelector>>,
 }
 
 /// The group of objects under which a watcher is indexed, so that an event need only be offered to watchers that may
@@ -48,12 +50,17 @@ impl Selection {
         {
             return false;
         }
+        if let Some(shard) = &self.shard
+            && !shard.matches(item.uid(), item.namespace())
+        {
+            return false;
+        }
         self.labels.matches(item) && item.has_fields(&self.fields)
     }
 
-    /// Whether there is a label or field selector, as opposed to selecting by namespace alone.
+    /// Whether there is a label, field or shard selector, as opposed to selecting by namespace alone.
     pub fn has_selectors(&self) -> bool {
-        !self.labels.is_everything() || !self.fields.is_everything()
+        !self.labels.is_everything() || !self.fields.is_everything() || self.shard.is_some()
     }
 
     /// The `metadata.name` that the field selector requires, or `None` if it requires no particular name.

@@ -57,10 +57,10 @@ fn concurrent_runs_prepare_one_directory_and_later_runs_write_nothing() {
 fn a_missing_kubectl_is_explained_and_is_linked_once_it_is_installed() {
     let sandbox = Sandbox::new();
     let kubectl = |directory: &Path| Outcome::of(&mut Command::new(directory.join("kubectl")));
-    let first = assets(&sandbox, &["--dir", "k8s/1.37.0-linux-amd64"], "");
+    let first = assets(&sandbox, &["--dir", "k8s/1.38.0-linux-amd64"], "");
     assert!(first.stderr.contains("kubectl is not installed"));
     let directory = printed(first);
-    assert!(directory.is_absolute() && directory.ends_with("k8s/1.37.0-linux-amd64"));
+    assert!(directory.is_absolute() && directory.ends_with("k8s/1.38.0-linux-amd64"));
     let missing = kubectl(&directory);
     assert_eq!(missing.code, Some(127));
     assert!(missing.stderr.contains("kubectl is not installed"));

@@ -86,7 +86,7 @@ fn start_prints_only_the_private_kubeconfig_of_a_ready_cluster_and_stop_leaves_n
     assert_eq!(started.stdout.lines().count(), 1);
     let cluster = sandbox.cluster(started);
     assert_eq!(cluster.get("/readyz"), "ok");
-    assert_eq!(cluster.get("/version")["emulationMinor"], "37");
+    assert_eq!(cluster.get("/version")["emulationMinor"], "38");
     assert_eq!(mode(&cluster.kubeconfig), 0o600);
     assert_eq!(mode(cluster.kubeconfig.parent().unwrap()), 0o700);
     cluster.create(PODS, &privileged_pod("web"));
@@ -131,7 +131,10 @@ fn flags_win_over_the_variables_that_choose_version_and_additions() {
 fn a_cluster_that_cannot_start_says_why_and_leaves_nothing() {
     let sandbox = Sandbox::new();
     for (flag, expected) in [
-        ("--kubernetes-version=1.36", "Kubernetes 1.35 and 1.37"),
+        (
+            "--kubernetes-version=1.36",
+            "Kubernetes 1.35, 1.37 and 1.38",
+        ),
         ("--with=nonsense", "nonsense"),
     ] {
         assert_refused(&sandbox.run(&["test", "start", flag]), expected);
@@ -196,7 +199,7 @@ fn a_killed_cluster_is_listed_as_dead_until_stop_removes_it() {
     let cells = Vec::from_iter(table.lines().nth(1).unwrap().split_whitespace());
     assert_eq!(
         cells[1..5],
-        ["running", &row["pid"].to_string(), "1.37", "gc"]
+        ["running", &row["pid"].to_string(), "1.38", "gc"]
     );
 
     signal_cluster(sandbox, Signal::KILL);

@@ -221,9 +221,7 @@ fn without_endpoints(
                 .before
                 .get(&cause.object)
                 .map(|it| &it.value()["spec"]);
-            if cause.effect == Effect::Replaced
-                && before.is_some_and(|it| it["strategy"]["type"] == "Recreate")
-            {
+            if cause.effect == Effect::Replaced && before.is_some_and(has_recreate_strategy) {
                 finding.details.push(
                     "Its strategy Recreate stops all old pods before it starts a new one."
                         .to_owned(),
@@ -266,4 +264,9 @@ fn as_cause(finding: &Finding) -> String {
         _ => "",
     };
     format!("{}{verb}", finding.summary)
+}
+
+/// Whether the Deployment or StatefulSet with this spec stops all its old pods before it starts a new one.
+fn has_recreate_strategy(spec: &Value) -> bool {
+    spec["strategy"]["type"] == "Recreate" || spec["updateStrategy"]["type"] == "Recreate"
 }

@@ -117,8 +117,10 @@ fn rolls_out(workload: &ObjectRef, spec: &Value) -> bool {
     if workload.is::<Deployment>() {
         !spec.flag("paused")
     } else {
-        strategy["type"] == "RollingUpdate"
-            && strategy["rollingUpdate"].int("partition").unwrap_or(0) == 0
+        matches!(
+            strategy["type"].as_str(),
+            Some("RollingUpdate" | "Recreate")
+        ) && strategy["rollingUpdate"].int("partition").unwrap_or(0) == 0
     }
 }
 

@@ -12,11 +12,8 @@ pub(crate) fn parse(text: &str) -> Result<ApiLevel> {
         _ => None,
     };
     minor.with_context(|| {
-        let served = ApiLevel::ALL.map(|level| format!("1.{level}"));
-        format!(
-            "this release serves Kubernetes {}, not {text:?}",
-            served.join(" and ")
-        )
+        let served = ApiLevel::list(|level| format!("1.{level}"));
+        format!("this release serves Kubernetes {served}, not {text:?}")
     })
 }
 

@@ -64,6 +64,7 @@ pub(super) fn node(number: u16, level: ApiLevel, now: Timestamp) -> Value {
             "declaredFeatures": [
                 node_features::POD_LEVEL_RESIZE,
                 node_features::INIT_CONTAINER_RESIZE,
+                node_features::VOLUME_RESIZE,
                 node_features::RESTART_ALL,
             ],
             "nodeInfo": node_info(number, level),

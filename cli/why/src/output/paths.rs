@@ -156,6 +156,25 @@ fn file_mode(volume: &Volume) -> Option<(&'static str, i32)> {
     Some((field, mode.unwrap_or(DEFAULT_MODE)))
 }
 
+/// The `defaultUser` of a volume of a ConfigMap or Secret, who owns its files. `None` if they belong to root.
+fn file_owner(volume: &Volume) -> Option<i64> {
+    let of_config_map = volume
+        .config_map
+        .as_ref()
+        .and_then(|source| source.default_user);
+    let of_secret = volume
+        .secret
+        .as_ref()
+        .and_then(|source| source.default_user);
+    of_config_map.or(of_secret).filter(|user| *user != 0)
+}
+
+/// Whether the volume is an `emptyDir` whose `mode` lets every user write to it, as the default does.
+fn is_open_empty_dir(volume: &Volume) -> bool {
+    let source = volume.empty_dir.as_ref();
+    source.is_some_and(|source| source.mode.is_none_or(|mode| mode & 0o007 == 0o007))
+}
+
 /// The cause for a script in `volume` whose `mode` does not let the container execute it.
 fn not_executable(failure: &Failure<'_>, volume: &str, field: &str, mode: i32) -> Cause {
     let summary = format!(
@@ -336,15 +355,14 @@ impl Place<'_> {
             "the files of the volume {name} have the mode {mode:04o}, which {} refuses as too open",
             self.name()
         );
-        // The files belong to root, so any other user reads them through the pod's fsGroup.
-        let private = if failure.user().is_some() {
-            0o440
-        } else {
-            0o400
-        };
+        // A user who is neither root nor the owner of the files reads them through the pod's fsGroup.
+        let other_user = failure
+            .user()
+            .filter(|user| file_owner(mount.volume) != Some(*user));
+        let private = if other_user.is_some() { 0o440 } else { 0o400 };
         let mut patch = json!({"volumes": [{"name": name, field: {"defaultMode": private}}]});
         let context = failure.case.spec.security_context.as_ref();
-        if let (Some(user), None) = (failure.user(), context.and_then(|it| it.fs_group)) {
+        if let (Some(user), None) = (other_user, context.and_then(|it| it.fs_group)) {
             patch["securityContext"] = json!({"fsGroup": user});
         }
         let advice = format!("Set defaultMode to {private:04o}, which is {private} in JSON.");
@@ -464,13 +482,16 @@ impl Place<'_> {
         };
         let volume = mount.volume;
         let name = &volume.name;
+        let owner = file_owner(volume);
         if let Some((field, mode)) = file_mode(volume) {
+            let is_owner = owner.is_some() && owner == failure.user();
+            let allowed = if is_owner { mode >> 6 } else { mode };
             let is_executed = failure.reason == Some(Reason::CommandNotExecutable)
                 || has_any(lower, &["exec", "sh: "]);
-            if is_executed && mode & 0o001 == 0 {
+            if is_executed && allowed & 0o001 == 0 {
                 return Some(not_executable(failure, name, field, mode));
             }
-            if mode & 0o004 != 0 {
+            if allowed & 0o004 != 0 {
                 return None;
             }
         }
@@ -485,7 +506,7 @@ impl Place<'_> {
             let advice = "Give that directory to the user, or use a PersistentVolumeClaim of a class that applies fsGroup.";
             return Some(cause.inspect(advice, case.object.kubectl("get", "-o wide")));
         }
-        if group.is_some() || volume.empty_dir.is_some() {
+        if group.is_some() || is_open_empty_dir(volume) {
             return None;
         }
         let group = failure.user().map_or(json!("<GROUP>"), Value::from);
@@ -493,8 +514,9 @@ impl Place<'_> {
             .owner
             .patch(json!({"securityContext": {"fsGroup": group}}))
             .with_number("<GROUP>");
+        let owner = owner.map_or("root".to_owned(), |user| format!("the user {user}"));
         let cause = cause(format!(
-            "but the files of the volume {name} at {} belong to root",
+            "but the files of the volume {name} at {} belong to {owner}",
             mount.path()
         ));
         Some(cause.fix(

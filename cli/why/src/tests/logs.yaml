@@ -70,3 +70,29 @@
   spec: {nodeName: h1, restartPolicy: Never, containers: [{name: a}]}
   status: {phase: Failed, containerStatuses: [{name: a, state: {terminated: {exitCode: 1}}}]}
   log: "Error: getaddrinfo ENOTFOUND api.example.com"
+
+# A user who owns the files needs no group to read them.
+# ask: pod/web
+# says: Set defaultMode to 0400
+# never says: fsGroup
+- kind: Pod
+  metadata: {name: web}
+  spec:
+    nodeName: h1
+    restartPolicy: Never
+    volumes: [{name: k, secret: {secretName: keys, defaultUser: 1000}}]
+    containers: [{name: a, securityContext: {runAsUser: 1000}, volumeMounts: [{name: k, mountPath: /keys}]}]
+  status: {phase: Failed, containerStatuses: [{name: a, state: {terminated: {exitCode: 1}}}]}
+  log: "Permissions 0644 for '/keys/id' are too open."
+
+# ask: pod/web
+# says: the files of the volume data at /data belong to root
+- kind: Pod
+  metadata: {name: web}
+  spec:
+    nodeName: h1
+    restartPolicy: Never
+    volumes: [{name: data, emptyDir: {mode: 448}}]
+    containers: [{name: a, securityContext: {runAsUser: 1000}, volumeMounts: [{name: data, mountPath: /data}]}]
+  status: {phase: Failed, containerStatuses: [{name: a, state: {terminated: {exitCode: 1}}}]}
+  log: "open /data/state: permission denied"

@@ -30,6 +30,10 @@ pub(super) fn stateful_set(
     let (updated, outdated): (Vec<_>, Vec<_>) =
         own.partition(|it| it.metadata.label(REVISION_LABEL) == Some(wanted));
     let strategy = set.spec.update_strategy.clone().unwrap_or_default();
+    if or_empty(&strategy.type_) == "Recreate" {
+        // This strategy replaces every outdated pod at once, whether or not the pod is ready.
+        return None;
+    }
     let partition = strategy
         .rolling_update
         .and_then(|it| it.partition)

@@ -11,10 +11,9 @@ use std::sync::Arc;
 
 use corten_api::messages::autoscaler::MissingRequest;
 use corten_api::rules::clock::is_in_future;
-use corten_api::rules::pod::{condition, is_ready, long_running_containers, phase};
+use corten_api::rules::pod::{condition, is_ready, is_terminal, long_running_containers, phase};
 use corten_api::rules::quantity::milli;
-use corten_api::rules::resources::{self, Field};
-use corten_api::rules::{ConditionStatus, MetaExt, PodPhase};
+use corten_api::rules::{ConditionStatus, MetaExt, PodPhase, resources};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 
@@ -126,7 +125,7 @@ impl<'a> Calculator<'a> {
     }
 
     /// Proposes a replica count for a `target` on a single value divided by the number of pods. Returns the replica
-    /// count and the current value for each pod.
+    /// count and the current value for each pod, which is zero if there are no pods.
     pub(super) fn by_share(&self, value: i64, target: i64) -> (i32, i64) {
         let value = value as f64;
         let target = target as f64;
@@ -136,7 +135,8 @@ impl<'a> Calculator<'a> {
         } else {
             scaled(1, value / target)
         };
-        (replicas, (value / pods.max(1.0)).ceil() as i64)
+        let share = if pods > 0.0 { value / pods } else { 0.0 };
+        (replicas, share.ceil() as i64)
     }
 
     /// Proposes a replica count from the ratio of usage to target that `ratio_of` computes. Before a scale-up, unready
@@ -193,8 +193,7 @@ impl<'a> Calculator<'a> {
         };
         for pod in self.pods {
             match samples.get(name(pod)) {
-                _ if pod.metadata.deletion_timestamp.is_some()
-                    || phase(pod) == PodPhase::Failed => {}
+                _ if pod.metadata.deletion_timestamp.is_some() || is_terminal(pod) => {}
                 _ if phase(pod) == PodPhase::Pending => groups.unready.push(name(pod)),
                 None => groups.missing.push(name(pod)),
                 Some(Sample {
@@ -244,19 +243,15 @@ impl<'a> Calculator<'a> {
 fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i64, String> {
     let pod_name = name(pod);
     let Some(spec) = &pod.spec else { return Ok(0) };
-    let pod_level = spec
-        .resources
-        .as_ref()
-        .and_then(|all| all.requests.as_ref());
-    if only.is_none() && pod_level.is_some_and(|requests| !requests.is_empty()) {
-        let total = resources::desired(spec, Field::Requests).remove(resource);
-        let total = total.map(|quantity| quantity.milli_value());
-        return total
-            .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
-    }
     let read = |all: &Option<ResourceRequirements>| {
         milli(&all.as_ref()?.requests.as_ref()?.get(resource)?.0)
     };
+    // A pod-level request stands for the whole pod, without the overhead of its runtime class.
+    if only.is_none()
+        && let Some(pod_level) = read(&spec.resources)
+    {
+        return Ok(pod_level);
+    }
     let of = |Container {
                   name,
                   resources: desired,

@@ -114,6 +114,24 @@ fn utilization_is_cut_to_whole_percents_before_the_tolerance_applies() {
 }
 
 #[test]
+fn a_pod_level_request_counts_without_overhead_and_only_for_its_own_resource() {
+    // The pod uses two cores, and its container requests one.
+    for (requests, expected) in [(json!({"cpu": "2"}), 2), (json!({"memory": "1Gi"}), 4)] {
+        let mut pods = pods(1);
+        pods[0]["spec"]["resources"] = json!({"requests": requests});
+        pods[0]["spec"]["overhead"] = json!({"cpu": "2"});
+        assert_eq!(on_cpu(None, &pods, 1).size_after(0, &[2000]), expected);
+    }
+}
+
+#[test]
+fn the_sample_of_a_pod_that_has_succeeded_is_ignored() {
+    let mut pods = pods(2);
+    pods[1]["status"]["phase"] = json!("Succeeded");
+    assert_eq!(on_cpu(None, &pods, 1).size_after(0, &[500, 1500]), 1);
+}
+
+#[test]
 fn without_behavior_the_size_doubles_and_stays_for_five_minutes() {
     let mut simulation = on_cpu(None, &pods(1), 1);
     let steps = [

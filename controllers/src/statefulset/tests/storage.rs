@@ -167,6 +167,21 @@ fn owners(plan: &Plan) -> Option<Vec<String>> {
 }
 
 #[test]
+fn recreate_corrects_the_owners_of_claims_before_it_deletes_their_pod() {
+    let by_pod = json!([pod_owner("web-0", "web-0")]);
+    for (replicas, before, after) in [(1, by_pod, vec![]), (0, json!([]), vec!["Pod web-0"])] {
+        let mut change = policy("Retain", "Delete");
+        change["spec"]["replicas"] = json!(replicas);
+        change["spec"]["updateStrategy"] = json!({"type": "Recreate", "rollingUpdate": null});
+        let pods = vec![pod("web-0", "r1", "up")];
+        let plan = plan(stored(change), pods, vec![claim(0, before)]);
+        assert_eq!(owners(&plan).expect("the claim is patched"), after);
+        let actions = summarize(&plan);
+        assert_eq!(actions.last().expect("an action"), "delete pods d/web-0");
+    }
+}
+
+#[test]
 fn owners_follow_the_policy() {
     let set_owner = || owner("u");
     let by_pod = |uid: &str| json!([pod_owner("web-0", uid)]);

@@ -259,3 +259,66 @@ fn an_on_delete_update_is_complete_once_all_pods_are_new_and_ready() {
         assert_eq!(status(&plan)["currentRevision"], current, "{last}");
     }
 }
+
+#[test]
+fn max_unavailable_counts_only_the_pods_from_the_partition_upwards() {
+    for (max, pods) in [
+        (json!(1), of(&["r1:starting", "r1", "r1"])),
+        (json!("70%"), of(&["r1", "r1", "r1"])),
+    ] {
+        let spec = json!({"podManagementPolicy": "Parallel", "updateStrategy": rolling(1, max)});
+        let plan = plan(set(json!({"spec": spec})), pods);
+        assert_eq!(summarize(&plan), ["delete pods d/web-2"]);
+    }
+}
+
+fn recreating(current_revision: &str) -> StatefulSet {
+    let strategy = json!({"type": "Recreate", "rollingUpdate": null});
+    set(
+        json!({"spec": {"updateStrategy": strategy}, "status": {"currentRevision": current_revision}}),
+    )
+}
+
+#[test]
+fn recreate_deletes_all_old_pods_before_it_creates_a_new_one() {
+    const DELETING: &str = "Deleting old revision pods";
+    const WAITING: &str = "Waiting for new-revision pods to be created";
+    for (pods, expected, message) in [
+        (
+            of(&["r1:starting", "r2", "r1:going", "r1"]),
+            vec!["delete pods d/web-0", "delete pods d/web-3"],
+            DELETING,
+        ),
+        (vec![pod("web-2", "r1", "going")], vec![], DELETING),
+        (vec![], vec!["create pods d/web-0"], WAITING),
+        (of(&["r2:starting"]), vec![], WAITING),
+        (of(&["r2"; 3]), vec![], "All pods recreated successfully"),
+    ] {
+        let plan = plan(recreating("r1"), pods);
+        assert_eq!(summarize(&plan), expected);
+        let condition = &status(&plan)["conditions"][0];
+        assert_eq!(condition["type"], "Progressing");
+        assert_eq!(condition["message"], message);
+    }
+}
+
+#[test]
+fn recreate_reports_no_progress_before_the_first_update() {
+    for pods in [vec![], of(&["r2"; 3])] {
+        let status = status(&plan(recreating("r2"), pods));
+        assert!(status.is_object() && status["conditions"].is_null());
+    }
+}
+
+#[test]
+fn a_name_with_a_leading_zero_or_a_huge_ordinal_is_not_a_member() {
+    for (name, expected) in [
+        ("web-0", true),
+        ("web-10", true),
+        ("web-01", false),
+        ("web-99999999999", false),
+    ] {
+        let is_member = identity::is_member(&set(json!({})), &pod(name, "r2", "up"));
+        assert_eq!(is_member, expected, "{name}");
+    }
+}

@@ -107,16 +107,15 @@ func main() {
 func build(ctx context.Context, objects []json.RawMessage, file *config.KubeSchedulerConfiguration) (*scheduler.Scheduler, func(), error) {
 	client := newClient(objects)
 	informers := scheduler.NewInformerFactory(client, 0, nil)
-	snapshot := cache.NewEmptySnapshot()
 	recorder := func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }
 	// With a parallelism of 1, the observer needs no lock.
-	sched, err := scheduler.New(ctx, client, informers, nil, recorder, scheduler.WithNodeInfoSnapshot(snapshot), scheduler.WithParallelism(1),
+	sched, err := scheduler.New(ctx, client, informers, nil, recorder, scheduler.WithParallelism(1),
 		scheduler.WithProfiles(file.Profiles...), scheduler.WithPercentageOfNodesToScore(file.PercentageOfNodesToScore))
-	return sched, func() { fill(ctx, sched, informers, snapshot) }, err
+	return sched, func() { fill(ctx, sched, informers) }, err
 }
 
 // fill waits until the scheduler has seen all objects.
-func fill(ctx context.Context, sched *scheduler.Scheduler, informers informers.SharedInformerFactory, snapshot *cache.Snapshot) {
+func fill(ctx context.Context, sched *scheduler.Scheduler, informers informers.SharedInformerFactory) {
 	informers.Start(ctx.Done())
 	check(informers.WaitForCacheSyncWithContext(ctx).Err)
 	// The scheduler looks at its handlers at once, and then only every 100 ms.
@@ -125,7 +124,11 @@ func fill(ctx context.Context, sched *scheduler.Scheduler, informers informers.S
 		synced = sched.WaitForHandlersSync(brief) == nil
 		cancel()
 	}
-	check(sched.Cache.UpdateSnapshot(klog.Background(), snapshot))
+	// All profiles share one snapshot.
+	for _, profile := range sched.Profiles {
+		check(sched.Cache.UpdateSnapshot(klog.Background(), profile.SnapshotSharedLister().(*cache.Snapshot)))
+		break
+	}
 }
 
 func decide(asked question) answer {

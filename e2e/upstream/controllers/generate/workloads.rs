@@ -141,6 +141,8 @@ impl Generator {
     fn stateful_set_strategy(&mut self) -> Value {
         if self.percent(20) {
             json!({"type": "OnDelete", "rollingUpdate": null})
+        } else if self.percent(20) {
+            json!({"type": "Recreate", "rollingUpdate": null})
         } else {
             let partition = self.pick(&[0, 0, 0, 1, 2]);
             let limit = self.one_of(json!([1, 1, 2, "50%"]));

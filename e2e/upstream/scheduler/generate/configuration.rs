@@ -169,8 +169,6 @@ impl Generator {
             };
             plugins[point.key()] = self.sometimes(percent, self.plugin_set(Some(point)));
         }
-        // Upstream forgets the default arguments of a plugin that is enabled only at this point, and fails to start.
-        plugins[ExtensionPoint::PodGroupPostFilter.key()]["enabled"].take();
         plugins
     }
 

@@ -12,8 +12,8 @@ use crate::server::with_flags;
 const PREFIX: &str = "pod-security.kubernetes.io/";
 const MERGE: &str = "content-type=application/merge-patch+json";
 /// The minor versions at which a rule of Pod Security changes, and those just before them.
-const MINORS: [u32; 22] = [
-    0, 7, 8, 18, 19, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37,
+const MINORS: [u32; 23] = [
+    0, 7, 8, 18, 19, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38,
 ];
 
 #[tokio::test(flavor = "multi_thread")]

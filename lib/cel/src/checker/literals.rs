@@ -36,7 +36,7 @@ impl Checker<'_> {
         let ty = self
             .env
             .named_type(name)
-            .ok_or_else(|| undeclared(name, offset))?;
+            .ok_or_else(|| undeclared(name, self.env, offset))?;
         let Type::Object(object) = &ty else {
             return Err(Issue::new(
                 offset,

@@ -29,13 +29,13 @@ pub(crate) fn of(call: &Call, args: &[Value<'_>], meter: &mut Meter) -> Result<u
     Ok(match overload.function.cost {
         _ if call.free => 0,
         Cost::Check => CHECK_COST,
-        Cost::Traverse => traversal(&args[0], meter)?,
+        Cost::Traverse | Cost::Includes => traversal(&args[0], meter)?,
         Cost::ContainsIp => scan(2 * size(0)) + parse_address(),
         Cost::ContainsCidr => scan(2 * size(0)) + scan(size(0)) + 1 + parse_address(),
         // Upstream applies the cost formulas below only to a call whose overload the type checker has chosen. Any other
         // call costs 1.
         _ if !resolved => 1,
-        Cost::Unit | Cost::Dyn | Cost::ConcatLists => 1,
+        Cost::Unit | Cost::Dyn | Cost::ConcatLists | Cost::UrlPart(_) => 1,
         Cost::Equals if matches!(args[0], Value::Ip(_) | Value::Cidr(_)) => 1,
         Cost::Equals | Cost::Compare => scan(size(0).min(size(1))),
         Cost::Concat => scan(size(0) + size(1)),

@@ -42,8 +42,6 @@ impl<'e> Operands<'_, 'e> {
         let costing = Estimate::costing;
         let sized = Estimate::sized;
         let parse_address = || self.address_parsing(overload);
-        let new_list =
-            |size: Size, factor| sized(sum([scale(size.max, factor), 1, LIST_COST]), size);
         let count = |position, default| self.count(position).unwrap_or(default);
         let scanning = |min, max| sized(scan(first.max), Size { min, max });
         match overload.function.cost {
@@ -71,6 +69,8 @@ impl<'e> Operands<'_, 'e> {
             Cost::Scan => costing(scan(first.max)),
             Cost::ScanTwice => costing(scan_twice(first.max)),
             Cost::Traverse => costing(self.traversal()),
+            Cost::Includes => costing(self.membership()),
+            Cost::UrlPart(growth) => sized(1, first.stretched(growth.into())),
             Cost::Replace => sized(scan_twice(first.max), replaced(first, second, self.size(2))),
             Cost::Split => sized(
                 scan_twice(first.max),
@@ -95,16 +95,7 @@ impl<'e> Operands<'_, 'e> {
             Cost::Range => new_list(Size::exactly(count(0, u64::MAX)), 1.0),
             Cost::Flatten if self.args.len() == 2 => new_list(first, count(1, u64::MAX) as f64),
             Cost::Flatten | Cost::Reverse => new_list(first, 1.0),
-            Cost::Sort => {
-                let keys = self.args.len() - 1;
-                let pairs = self
-                    .size(keys)
-                    .combine(self.size(keys), u64::saturating_mul);
-                new_list(
-                    pairs,
-                    sort_factor(holds_strings(&overload.parameters[keys])),
-                )
-            }
+            Cost::Sort => self.sort(overload),
         }
     }
 
@@ -169,6 +160,26 @@ impl<'e> Operands<'_, 'e> {
         }
     }
 
+    /// The cost of `includes`. A receiver whose type has no items, such as `dyn`, counts as a list of its size.
+    fn membership(&self) -> u64 {
+        let length = self.size(0).max;
+        match self.exprs[0].ty.parameters().next() {
+            Some(Type::String | Type::Bytes) => {
+                length.saturating_mul(1 + scan(self.item_size().max))
+            }
+            _ => length,
+        }
+    }
+
+    fn sort(&self, overload: &Overload) -> Estimate<'e> {
+        let keys = self.args.len() - 1;
+        let pairs = self
+            .size(keys)
+            .combine(self.size(keys), u64::saturating_mul);
+        let factor = sort_factor(holds_strings(&overload.parameters[keys]));
+        new_list(pairs, factor)
+    }
+
     fn join(&self) -> Estimate<'e> {
         let items = match self.exprs[0].ty {
             Type::List(_) => self.size(0).combine(self.item_size(), u64::saturating_mul),
@@ -180,6 +191,11 @@ impl<'e> Operands<'_, 'e> {
             .combine(items, u64::saturating_add);
         Estimate::sized(scan(size.max), size)
     }
+}
+
+/// The estimate for a function that builds a list of `size` items, each of which costs `factor`.
+fn new_list<'e>(size: Size, factor: f64) -> Estimate<'e> {
+    Estimate::sized(sum([scale(size.max, factor), 1, LIST_COST]), size)
 }
 
 fn holds_strings(ty: &Type) -> bool {

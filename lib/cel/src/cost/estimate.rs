@@ -58,7 +58,7 @@ pub(super) enum Origin<'e> {
 struct Estimator<'e> {
     env: &'e Env,
     /// The declaration of `self`, if the CEL expression is a validation rule of a custom resource. For such rules,
-    /// upstream's cost estimate takes the size bounds of every variable, and of the parts of computed values, from this
+    /// upstream's cost estimate takes the size bounds of every variable, and of the items of computed values, from this
     /// declaration.
     schema_root: Option<&'e Decl>,
     locals: Vec<(&'e str, Estimate<'e>)>,
@@ -82,6 +82,14 @@ impl Size {
         Size {
             min: self.min.min(other.min),
             max: self.max.max(other.max),
+        }
+    }
+
+    /// These bounds, with the upper one multiplied by `factor`.
+    pub(super) fn stretched(self, factor: u64) -> Size {
+        Size {
+            max: self.max.saturating_mul(factor),
+            ..self
         }
     }
 
@@ -181,27 +189,20 @@ impl<'e> Estimator<'e> {
             sizes.reduce(Size::union).unwrap_or(Size::exactly(0))
         };
         let own = match &expr.kind {
-            Kind::Ident(name) | Kind::Constant(Value::Type(name)) => self.name(name, &expr.ty),
+            Kind::Ident(name) | Kind::Constant(Value::Type(name)) => self.name(name),
             Kind::Constant(value) => {
                 Estimate::sized(0, Size::exactly(value.size().unwrap_or(1) as u64))
             }
             Kind::Select {
                 access: Access::Presence,
                 ..
-            }
-            | Kind::Logical { .. } => Estimate::costing(0),
+            } => Estimate::costing(is_computed_in_branch(&expr.args[0]).into()),
+            Kind::Logical { .. } => Estimate::costing(0),
             Kind::Select {
                 field,
                 key,
                 access: Access::Required,
-            } => Estimate {
-                cost: matches!(expr.args[0].ty, Type::Map(..) | Type::Object(_)).into(),
-                origin: self.descend(&args[0], |decl| {
-                    let attribute = decl.element().filter(|value| value.ty == Type::Any);
-                    attribute.or(decl.field(key).filter(|_| !is_reserved(field)))
-                }),
-                ..Estimate::default()
-            },
+            } => self.field(&args[0], field, key),
             Kind::Index(Access::Required) if !matches!(expr.args[0].ty, Type::Optional(_)) => {
                 self.element(&args[0])
             }
@@ -241,17 +242,39 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    fn name(&self, name: &str, ty: &Type) -> Estimate<'e> {
+    fn name(&self, name: &str) -> Estimate<'e> {
         if let Some((_, local)) = self.locals.iter().rfind(|(local, _)| *local == name) {
+            let declared = match local.origin {
+                Origin::Declared(decl) => Some(Size::up_to(decl.max_size)),
+                _ => None,
+            };
             return Estimate {
                 cost: 1,
-                size: implied_size(local.origin, ty).or(local.size),
+                size: declared.or(local.size),
                 ..*local
             };
         }
         let decl = self.schema_root.or(self.env.decl(name));
         Estimate {
             origin: decl.map_or(Origin::Undeclared, Origin::Declared),
+            ..Estimate::costing(1)
+        }
+    }
+
+    /// The estimate for `parent.field`, without the cost of `parent`. `key` is the field's name as in JSON.
+    fn field(&self, parent: &Estimate<'e>, field: &str, key: &str) -> Estimate<'e> {
+        // Outside of custom resources, the only declared map of dynamic values is that of a device's attributes. For
+        // that map alone, upstream knows the size of a value that is selected like a field.
+        let is_attribute = |value: &&Decl| self.schema_root.is_none() && value.ty.is_dynamic();
+        let origin = match parent.origin {
+            Origin::Computed => Origin::Computed,
+            _ => self.descend(parent, |decl| {
+                let attribute = decl.element().filter(is_attribute);
+                attribute.or(decl.field(key).filter(|_| !is_reserved(field)))
+            }),
+        };
+        Estimate {
+            origin,
             ..Estimate::costing(1)
         }
     }
@@ -275,6 +298,30 @@ impl<'e> Estimator<'e> {
             Origin::Undeclared => None,
         };
         decl.map_or(Origin::Undeclared, Origin::Declared)
+    }
+}
+
+/// Whether `operand` is a conditional, or a part of its result, and one of its branches computes its value instead of
+/// reading a variable. Only then does `has()` on `operand` have a cost of its own.
+fn is_computed_in_branch(operand: &Expr) -> bool {
+    let is_computed = |branch: &Expr| match branch.kind {
+        Kind::Select {
+            access: Access::Presence,
+            ..
+        } => true,
+        Kind::Ident(_) | Kind::Select { .. } | Kind::Index(_) | Kind::Conditional => {
+            is_computed_in_branch(branch)
+        }
+        _ => true,
+    };
+    match operand.kind {
+        Kind::Select {
+            access: Access::Required | Access::Optional,
+            ..
+        }
+        | Kind::Index(_) => is_computed_in_branch(&operand.args[0]),
+        Kind::Conditional => operand.args[1..].iter().any(is_computed),
+        _ => false,
     }
 }
 
@@ -315,6 +362,7 @@ fn implied_size(origin: Origin<'_>, ty: &Type) -> Option<Size> {
     match (origin, ty) {
         (Origin::Declared(decl), _) => Some(Size::up_to(decl.max_size)),
         (_, Type::Optional(inner)) => implied_size(origin, inner),
+        (_, Type::Meta(_)) => Some(Size::exactly(1)),
         (
             _,
             Type::Bool | Type::Int | Type::Uint | Type::Double | Type::Duration | Type::Timestamp,

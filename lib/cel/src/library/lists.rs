@@ -30,6 +30,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         index_of(args, (0..args.list(0)?.len()).rev())
     })
     .cost(Cost::Traverse),
+    method("includes", "dyn, dyn -> bool", includes).cost(Cost::Includes),
     method("slice", "list(A), int, int -> list(A)", slice).cost(Cost::Slice),
     method("flatten", "list(list(A)) -> list(A)", flatten).cost(Cost::Flatten),
     method("flatten", "list(dyn), int -> list(dyn)", flatten).cost(Cost::Flatten),
@@ -47,11 +48,11 @@ pub(super) const FUNCTIONS: &[Function] = &[
     .cost(Cost::Reverse),
     function("lists.range", "int -> list(int)", range).cost(Cost::Range),
     function("sets.contains", SETS, |args| {
-        Ok(includes(args, 0, 1)?.into())
+        Ok(is_superset(args, 0, 1)?.into())
     })
     .cost(Cost::Pairs(1)),
     function("sets.equivalent", SETS, |args| {
-        Ok((includes(args, 0, 1)? && includes(args, 1, 0)?).into())
+        Ok((is_superset(args, 0, 1)? && is_superset(args, 1, 0)?).into())
     })
     .cost(Cost::Pairs(2)),
     function("sets.intersects", SETS, |args| {
@@ -118,6 +119,16 @@ fn index_of<'a>(
 ) -> Result<Value<'a>> {
     let found = args.list(0)?.find(&args.values[1], indices, args.meter)?;
     Ok(Value::Int(found.map_or(-1, |index| index as i64)))
+}
+
+/// Whether the receiver is a list that has the argument as an item, or is another value that equals the argument.
+fn includes<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
+    let wanted = &args.values[1];
+    let found = match &args.values[0] {
+        Value::List(list) => list.contains(wanted, args.meter)?,
+        other => other.equals(wanted, args.meter)?,
+    };
+    Ok(found.into())
 }
 
 fn slice<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
@@ -200,7 +211,7 @@ fn distinct<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
     Ok(Value::from_iter(unique))
 }
 
-fn includes(args: &mut Args<'_, '_>, whole: usize, part: usize) -> Result<bool> {
+fn is_superset(args: &mut Args<'_, '_>, whole: usize, part: usize) -> Result<bool> {
     Ok(shared(args, whole, part)? == args.list(part)?.len())
 }
 

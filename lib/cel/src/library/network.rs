@@ -77,20 +77,25 @@ pub(super) const FUNCTIONS: &[Function] = &[
     function("isURL", "string -> bool", is_url),
     method("getScheme", "URL -> string", |args| {
         Ok(url(args)?.scheme.as_str().into())
-    }),
+    })
+    .cost(Cost::UrlPart(1)),
     method("getHost", "URL -> string", |args| {
         Ok(url(args)?.host.as_str().into())
-    }),
+    })
+    .cost(Cost::UrlPart(1)),
     method("getHostname", "URL -> string", |args| {
         Ok(url(args)?.hostname_and_port().0.into())
-    }),
+    })
+    .cost(Cost::UrlPart(1)),
     method("getPort", "URL -> string", |args| {
         Ok(url(args)?.hostname_and_port().1.into())
-    }),
+    })
+    .cost(Cost::UrlPart(1)),
     method("getEscapedPath", "URL -> string", |args| {
         Ok(url(args)?.escaped_path.as_str().into())
-    }),
-    method("getQuery", "URL -> map(string, list(string))", query),
+    })
+    .cost(Cost::UrlPart(3)),
+    method("getQuery", "URL -> map(string, list(string))", query).cost(Cost::UrlPart(1)),
 ];
 
 fn parse_ip(text: &str) -> Result<IpAddr> {

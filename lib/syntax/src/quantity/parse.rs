@@ -6,6 +6,9 @@ use super::{Format, NANO, NANO_MAX, Quantity, QuantityError};
 /// The maximum number of significant digits of a quantity that are kept. Further digits change it by less than a
 /// billionth of its value, and only cause rounding up.
 const DIGITS_MAX: usize = 36;
+/// The number of significant digits to which a quantity without a binary suffix is rounded up, as in upstream
+/// (`k8s.io/apimachinery/pkg/api/resource/quantity.go`).
+const DECIMAL_DIGITS_MAX: u32 = 29;
 
 pub(super) fn parse(text: &str) -> Result<Quantity, QuantityError> {
     if text.is_empty() {
@@ -27,6 +30,9 @@ pub(super) fn parse(text: &str) -> Result<Quantity, QuantityError> {
     let (format, base_two, ten) = read_suffix(suffix)?;
     let mut number = Decimal::read(whole, fraction);
     number.ten = number.ten.saturating_add(ten);
+    if format != Format::BinarySi {
+        number.round_up(DECIMAL_DIGITS_MAX);
+    }
     let mut nanos = number.into_nanos(base_two);
     let mut format = format;
     if format == Format::BinarySi {
@@ -149,6 +155,15 @@ impl Decimal {
             product /= 10;
         }
         (product + i128::from(self.inexact)).min(NANO_MAX)
+    }
+
+    /// Rounds the number up to `count` significant digits.
+    fn round_up(&mut self, count: u32) {
+        while self.digits >= 10_i128.pow(count) {
+            self.cut_digit();
+        }
+        self.digits += i128::from(self.inexact);
+        self.inexact = false;
     }
 
     fn cut_digit(&mut self) {

@@ -56,6 +56,12 @@ fn canonical_texts() {
         ("1e-4", "100e-6"),
         ("-0", "0"),
         ("1e21", "1e21"),
+        ("1000E", "1e21"),
+        ("1500E", "1500E"),
+        (
+            "1000000000000000000000.000000001",
+            "1000000000000000000000000000100n",
+        ),
     ] {
         let quantity: Quantity = text
             .parse()
@@ -138,6 +144,12 @@ fn sums_keep_the_first_format() {
             (sum.to_owned(), difference.to_owned())
         );
     }
+}
+
+#[test]
+fn a_value_beyond_the_largest_binary_suffix_has_none() {
+    let quantity: Quantity = "1Ei".parse().expect("valid");
+    assert_eq!(quantity.times(1024).to_string(), "1180591620717411303424");
 }
 
 #[test]

@@ -85,11 +85,11 @@ fn resolver(pod: &Pod, settings: &DnsSettings, host: &str) -> Resolver {
         Resolver::of_host(host)
     };
     if !host_network && policy != "None" {
-        // Drop loopback name servers, because a pod cannot reach the host's loopback addresses. If none is left, use
-        // the cluster's DNS, which forwards to them.
+        // Drop the name servers that a pod cannot reach: loopback addresses, and addresses with a zone such as
+        // `fe80::1%eth0`, which do not parse. If none is left, use the cluster's DNS, which forwards to them.
         resolver
             .servers
-            .retain(|it| !it.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()));
+            .retain(|it| it.parse::<IpAddr>().is_ok_and(|ip| !ip.is_loopback()));
         if resolver.servers.is_empty() {
             resolver.servers = settings.servers.iter().map(IpAddr::to_string).collect();
         }
@@ -177,6 +177,18 @@ mod tests {
             ),
             "search x\nnameserver 1.1.1.1\noptions ndots:2 rotate\n"
         );
+    }
+
+    #[test]
+    fn only_a_pod_on_the_hosts_network_inherits_a_name_server_with_a_zone() {
+        let host = "nameserver fe80::1%eth0\nnameserver 192.0.2.1";
+        for (host_network, count) in [(false, 1), (true, 2)] {
+            let spec =
+                json!({"containers": [], "dnsPolicy": "Default", "hostNetwork": host_network});
+            let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("pod");
+            let found = resolver(&pod, &DnsSettings::default(), host);
+            assert_eq!(found.servers.len(), count, "{:?}", found.servers);
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::{PodMachine, SetupState};
 use crate::cgroup::GroupLimits;
 use crate::container::spec::resources::{effective, of_pod};
+use crate::container::spec::volumes_in_memory;
 use crate::pod::resize::{ContainerResize, ERROR, Pending, Progress, Verdict, is_sized, message};
 use crate::pod::types::{Action, Now};
 
@@ -31,6 +32,8 @@ pub struct Resize {
     pub progress: Option<Progress>,
     /// The current limits of the pod's cgroup. `None` if they are unknown.
     group: Option<GroupLimits>,
+    /// Whether the pod's volumes in memory may have other sizes than the allocation gives them.
+    volumes_may_differ: bool,
     /// The pod's total requests and limits before the resize that is in progress.
     before: Option<ResourceRequirements>,
     /// Whether an attempt to apply a resize is in flight.
@@ -57,6 +60,7 @@ impl Resize {
             pending: Pending::shown(pod),
             progress: Progress::shown(pod),
             group: Some(of_pod(pod, None)),
+            volumes_may_differ: false,
             before: Progress::shown(pod).and_then(|_| pod.status.as_ref()?.resources.clone()),
             working: false,
             outdated: false,
@@ -64,9 +68,11 @@ impl Resize {
         }
     }
 
-    /// Forgets the pod cgroup's limits: an earlier agent may have stopped during a resize.
-    pub fn invalidate_cgroup(&mut self) {
+    /// Forgets the limits of the pod's cgroup and the sizes of its volumes, because an attempt to resize them may have
+    /// stopped halfway.
+    pub fn invalidate(&mut self) {
         self.group = None;
+        self.volumes_may_differ = true;
     }
 
     pub(super) fn retry_at(&self) -> Duration {
@@ -91,6 +97,7 @@ impl PodMachine {
                 });
                 self.resize.retry_at = now.mono;
                 self.resize.outdated = self.resize.working;
+                self.resize.volumes_may_differ = true;
                 self.resize.before.get_or_insert_with(|| totals(&self.pod));
                 self.pod = allocation.onto(&self.pod);
                 self.allocation = allocation;
@@ -119,7 +126,7 @@ impl PodMachine {
             self.resize.group = Some(result.group);
             return;
         };
-        self.resize.group = None;
+        self.resize.invalidate();
         if outdated {
             return;
         }
@@ -175,13 +182,18 @@ impl PodMachine {
         stays && is_sized(container.kind) && !same_size(&container.resources, &allocated)
     }
 
-    /// Starts an attempt to resize the pod's cgroup and containers if one is due, or marks the resize as complete.
+    /// Starts an attempt to resize the pod's cgroup, containers and volumes if one is due, or marks the resize as
+    /// complete.
     pub(super) fn plan_resize(&mut self, now: Now) {
         let resized = (0..self.containers.len()).filter(|at| self.is_resized(*at));
         let sizings: Vec<ContainerResize> = resized.map(|at| self.sizing(at)).collect();
-        let group =
-            self.sandbox == SetupState::Ready && self.resize.group != Some(of_pod(&self.pod, None));
-        if sizings.is_empty() && !group {
+        // A setup of the volumes that is in flight may still mount them with the sizes of an earlier allocation.
+        let volumes_differ = self.resize.volumes_may_differ
+            && self.volumes == SetupState::Ready
+            && volumes_in_memory(&self.pod).next().is_some();
+        let pod_differs = self.sandbox == SetupState::Ready
+            && (volumes_differ || self.resize.group != Some(of_pod(&self.pod, None)));
+        if sizings.is_empty() && !pod_differs {
             // A container that cannot start does not keep the resize in progress, because its next run will have the
             // new size.
             let is_restarting = |container: &super::ContainerMachine| {
@@ -201,6 +213,7 @@ impl PodMachine {
         let ready = self.sandbox == SetupState::Ready && self.resize.retry_at <= now.mono;
         if ready && !self.resize_holds() {
             self.resize.working = true;
+            self.resize.volumes_may_differ &= !volumes_differ;
             self.actions.push(Action::Resize {
                 containers: sizings,
             });

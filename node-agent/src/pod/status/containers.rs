@@ -84,11 +84,16 @@ pub(super) fn container_status(
         return status;
     };
     let allocated = container.spec.resources.clone().unwrap_or_default();
-    let RunImage { reference, id } = container.run_image.clone().unwrap_or_default();
+    let RunImage {
+        reference,
+        id,
+        stop_signal,
+    } = container.run_image.clone().unwrap_or_default();
     ContainerStatus {
         container_id: Some(format!("{ID_SCHEME}{run_id}")),
         image: reference,
         image_id: id,
+        stop_signal,
         user: container
             .user
             .clone()

@@ -53,3 +53,14 @@ fn an_image_change_during_a_pull_is_applied() {
     fixture.run("c", 0);
     assert_eq!(fixture.later(1), [terminate("c-0")]);
 }
+
+#[test]
+fn a_default_that_the_api_adds_later_restarts_no_container() {
+    let spec = |get: Value| json!({"containers": [{"name": "c", "image": "i", "lifecycle": {"preStop": {"httpGet": get}}}]});
+    let mut fixture = Fixture::ready(spec(json!({"port": 80})));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    let defaulted = pod(spec(json!({"port": 80, "protocol": "HTTP1"})));
+    assert_eq!(fixture.send(Event::Updated(defaulted.into())), []);
+    assert_eq!(fixture.later(5), []);
+}

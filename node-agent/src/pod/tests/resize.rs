@@ -242,10 +242,43 @@ fn what_does_not_run_begins_with_the_new_size() {
 #[test]
 fn a_restarted_agent_resumes_a_resize() {
     let mut fixture = running("NotRequired");
-    fixture.machine.resize.invalidate_cgroup();
+    fixture.machine.resize.invalidate();
     assert_eq!(fixture.later(1), [Action::Resize { containers: vec![] }]);
     assert_eq!(conditions(&mut fixture), [], "the pod has what it asks for");
     let done = result(&fixture, 0, "500m", None);
     assert_eq!(fixture.send(done), [sizing(0, "500m", "1")]);
     assert_eq!(conditions(&mut fixture).len(), 1);
+}
+
+#[test]
+fn a_volume_in_memory_is_resized_once_it_is_mounted() {
+    let sized = |limit: &str| {
+        let volume = json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": limit}});
+        json!({"containers": [{"name": "c", "image": "i"}], "volumes": [volume]})
+    };
+    let allocate = |limit: &str| {
+        Event::Resize(Verdict::Allocated {
+            allocation: Allocation::of(&pod(sized(limit))),
+            generation: Some(2),
+        })
+    };
+    let done = || {
+        Event::Resized(Box::new(Resized {
+            present: [].into(),
+            group: of_pod(&pod(sized("1Mi")), None),
+            error: None,
+        }))
+    };
+    let attempt = || [Action::Resize { containers: vec![] }];
+    let mut fixture = Fixture::new(sized("1Mi"));
+    fixture.send(Event::Tick);
+    fixture.sandbox();
+    assert_eq!(fixture.send(allocate("2Mi")), []);
+    assert_eq!(fixture.send(Event::VolumesReady), attempt());
+    // A size that is allocated during an attempt needs another attempt.
+    assert_eq!(fixture.send(allocate("3Mi")), []);
+    assert_eq!(fixture.send(done()), attempt());
+    assert_eq!(conditions(&mut fixture).len(), 1);
+    assert_eq!(fixture.send(done()), [pull("c")]);
+    assert_eq!(conditions(&mut fixture), []);
 }

@@ -62,3 +62,22 @@ fn a_container_that_outlives_sigkill_is_named_in_an_event() {
     // The first SIGKILL is sent 2 s after SIGTERM.
     assert_eq!(reported, [32, 62]);
 }
+
+#[test]
+fn the_status_names_the_stop_signal_of_a_container_that_has_started() {
+    for (lifecycle, expected) in [
+        (json!({}), "SIGTERM"),
+        (json!({"stopSignal": "SIGIOT"}), "SIGIOT"),
+    ] {
+        let mut fixture =
+            Fixture::ready(json!({"containers": [{"name": "c", "lifecycle": lifecycle}]}));
+        let shown = |fixture: &Fixture| {
+            let mut statuses = fixture.status().container_statuses.expect("statuses");
+            statuses.remove(0).stop_signal
+        };
+        fixture.sandbox();
+        assert_eq!(shown(&fixture), None);
+        fixture.run("c", 0);
+        assert_eq!(shown(&fixture).as_deref(), Some(expected));
+    }
+}

@@ -34,7 +34,7 @@ pub(in crate::core) fn by_slot(
         let node = cluster.node(*slot);
         let mut budget = Budget::new(RUNTIME_BUDGET);
         let mut census = Census::default();
-        let reachable = inventory.reachable(&node.name, &node.spec.as_ref()?.labels);
+        let reachable = inventory.reachable(&node.name, node.spec.as_ref()?);
         for device in &reachable.devices {
             let selectable = &device.prepared.selectable;
             let selects =

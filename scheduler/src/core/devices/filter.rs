@@ -8,13 +8,13 @@ use corten_api::level::ApiLevel;
 use corten_api::rules::devices::extended::Layout;
 use corten_api::rules::devices::selector::Compiler;
 use corten_api::rules::devices::{
-    CONSUMERS_MAX, PodClaim, binding, consumers, has_finalizer, is_reserved_for, requested,
+    CONSUMERS_MAX, PodClaim, binding, consumers, has_finalizer, is_reserved_for, requested, results,
 };
 use corten_client::ObjectName;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use super::extended::Extended;
-use super::inventory::{Inventory, Nodes};
+use super::inventory::{Inventory, Nodes, can_skip_operations};
 use super::request::{self, Request};
 use super::search::Search;
 use super::{Devices, Reservation};
@@ -31,7 +31,7 @@ const FIRST_CHOICE: usize = 8;
 pub enum Conflict {
     /// A problem with a claim itself, which rules out every node. The text describes the problem.
     Claim(Arc<str>),
-    /// A claim is already allocated with devices that this node cannot reach.
+    /// A claim is already allocated with devices that this node cannot reach or use.
     AllocatedElsewhere,
     NoDevices,
     SearchLimit,
@@ -54,6 +54,8 @@ struct Demand<'d> {
     claims: Vec<&'d Arc<ResourceClaim>>,
     /// For each claim that is already allocated, the nodes on which it is available.
     allocated: Vec<Nodes>,
+    /// Whether a claim that is already allocated has a device with `skipNodeOperations`.
+    skips_operations: bool,
     /// The device requests of the claims that are not allocated yet.
     requests: Vec<Request<'d>>,
     inventory: Inventory<'d>,
@@ -203,6 +205,7 @@ impl<'d> Demand<'d> {
         let everywhere = |text: String| Conflict::Claim(text.into());
         let mut claims = Vec::new();
         let mut allocated = Vec::new();
+        let mut skips_operations = false;
         let mut requests = Vec::new();
         let mut compiler = Compiler::new(ApiLevel::LATEST);
         let named = pod
@@ -219,6 +222,10 @@ impl<'d> Demand<'d> {
             }
             if let Some(existing) = devices.allocation_of(claim) {
                 allocated.push(Nodes::new(existing.node_selector.as_ref()));
+                skips_operations |= results(existing).iter().any(|result| {
+                    let skipped = result.skip_node_operations.as_ref();
+                    skipped.is_some_and(|operations| !operations.is_empty())
+                });
             } else if let Some(spec) = requested(claim) {
                 for wanted in spec.requests.iter().flatten() {
                     requests.push(
@@ -237,6 +244,7 @@ impl<'d> Demand<'d> {
         Ok(Demand {
             claims,
             allocated,
+            skips_operations,
             requests,
             inventory,
         })
@@ -254,15 +262,14 @@ impl<'d> Demand<'d> {
             .spec
             .as_ref()
             .filter(|spec| pod.statics.evaluate(&node.name, spec).refusal.is_none());
-        let labels = &eligible.ok_or(Conflict::NoDevices)?.labels;
-        if !self
-            .allocated
-            .iter()
-            .all(|nodes| nodes.contains(&node.name, labels))
+        let spec = eligible.ok_or(Conflict::NoDevices)?;
+        let reaches = |nodes: &Nodes| nodes.contains(&node.name, &spec.labels);
+        if !self.allocated.iter().all(reaches)
+            || (self.skips_operations && !can_skip_operations(spec))
         {
             return Err(Conflict::AllocatedElsewhere);
         }
-        search.run(&self.inventory.reachable(&node.name, labels))
+        search.run(&self.inventory.reachable(&node.name, spec))
     }
 }
 

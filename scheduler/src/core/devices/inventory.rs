@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use corten_api::quantity::Quantity;
+use corten_api::rules::devices::attributes::{Attributes, short_name};
 use corten_api::rules::devices::capacity::{amount, is_shared};
 use corten_api::rules::devices::selector::Selectable;
 use corten_api::rules::devices::{DeviceId, allocation, id_of, results};
 use corten_api::rules::node_affinity::NodeTerm;
+use corten_api::rules::node_features::OPTIONAL_DEVICE_OPERATIONS;
 use corten_api::rules::quantity::entries;
 use corten_api::rules::selector::LabelMap;
 use k8s_openapi::api::core::v1::NodeSelector;
@@ -20,6 +22,7 @@ use k8s_openapi::api::resource::v1::{
 };
 
 use super::Devices;
+use crate::core::node::NodeSpec;
 
 /// The amounts of shared device counters, each under the name `set/counter`.
 type Counters = Vec<(String, Quantity)>;
@@ -33,11 +36,12 @@ pub(super) struct Slice {
     counters: Counters,
 }
 
-/// The parts of a device that are computed once per ResourceSlice: the input for CEL selectors, the counters that it
-/// consumes, and its node selector.
+/// The parts of a device that are computed once per ResourceSlice: the input for CEL selectors and for constraints, the
+/// counters that it consumes, and its node selector.
 #[derive(Clone, Debug)]
 pub(super) struct Prepared {
     pub(super) selectable: Selectable,
+    pub(super) attributes: Attributes,
     pub(super) counters: Counters,
     nodes: Nodes,
 }
@@ -50,6 +54,7 @@ pub(super) struct Nodes(Option<Vec<NodeTerm>>);
 #[derive(Default)]
 pub(super) struct Held<'d> {
     whole: bool,
+    /// The consumed capacities, by their names without the driver's domain.
     pub(super) capacity: BTreeMap<&'d str, Quantity>,
 }
 
@@ -74,6 +79,8 @@ pub(super) struct Reachable<'d> {
     /// Whether a resource pool of the node is incomplete or invalid. A request for all devices then cannot be
     /// satisfied.
     pub(super) partial: bool,
+    /// Whether the node can use the devices of a ResourceSlice that has `skipNodeOperations`.
+    can_skip_operations: bool,
 }
 
 /// A snapshot of all DRA devices and what is allocated of them, for one scheduling attempt.
@@ -95,6 +102,7 @@ impl Slice {
             let consumed = device.consumes_counters.iter().flatten();
             Prepared {
                 selectable: Selectable::new(&spec.driver, device),
+                attributes: Attributes::new(&spec.driver, device),
                 counters: consumed
                     .flat_map(|it| counters(&it.counter_set, &it.counters))
                     .collect(),
@@ -160,6 +168,14 @@ impl Candidate<'_> {
     }
 }
 
+impl Reachable<'_> {
+    /// Whether the node declares the features that the device needs.
+    pub(super) fn supports(&self, candidate: &Candidate<'_>) -> bool {
+        let skipped = candidate.slice.skip_node_operations.as_ref();
+        self.can_skip_operations || skipped.is_none_or(Vec::is_empty)
+    }
+}
+
 impl<'d> Inventory<'d> {
     pub(super) fn new(devices: &'d Devices) -> Self {
         let mut inventory = Inventory {
@@ -177,6 +193,7 @@ impl<'d> Inventory<'d> {
             let held = inventory.held.entry(id_of(result)).or_default();
             held.whole |= result.share_id.is_none();
             for (name, share) in entries(result.consumed_capacity.as_ref()) {
+                let name = short_name(&result.driver, name);
                 let sum = held.capacity.entry(name).or_insert(Quantity::ZERO);
                 *sum = sum.plus(share);
             }
@@ -235,9 +252,11 @@ impl<'d> Inventory<'d> {
         Some(free)
     }
 
-    pub(super) fn reachable(&'d self, node: &str, labels: &LabelMap) -> Reachable<'d> {
+    pub(super) fn reachable(&'d self, node: &str, spec: &NodeSpec) -> Reachable<'d> {
+        let labels = &spec.labels;
         let mut reachable = Reachable {
             rules: &self.rules,
+            can_skip_operations: can_skip_operations(spec),
             ..Reachable::default()
         };
         let slices = [node, ""]
@@ -287,6 +306,12 @@ impl<'d> Inventory<'d> {
             .sort_by_key(|it| it.device.binding_conditions.is_some());
         reachable
     }
+}
+
+/// Whether a node declares that it honours the `skipNodeOperations` of devices.
+pub(super) fn can_skip_operations(node: &NodeSpec) -> bool {
+    let mut declared = node.features.iter();
+    declared.any(|feature| feature == OPTIONAL_DEVICE_OPERATIONS)
 }
 
 /// Groups the current ResourceSlices into resource pools. A node may give its slices the name of any pool, so slices of

@@ -5,20 +5,21 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 
 use corten_api::quantity::Quantity;
-use corten_api::rules::devices::capacity::{amount, consumed, is_shared};
-use corten_api::rules::devices::selector::attribute;
+use corten_api::rules::devices::attributes::{Scalar, short_name};
+use corten_api::rules::devices::capacity::{amount, consumed, is_large_enough, is_shared};
 use corten_api::rules::devices::{DeviceId, taints};
 use k8s_openapi::api::resource::v1::DeviceTaintRule;
 
 use super::inventory::Candidate;
-use super::request::Alternative;
+use super::request::{Alternative, Constraint};
 
 /// A device that suits a request. It may still be taken or tainted.
 #[derive(Clone)]
 pub(super) struct Pick<'d> {
     pub(super) alternative: &'d Alternative<'d>,
     pub(super) candidate: Candidate<'d>,
-    /// How much the request consumes of each of the device's capacities. `None` if the device is not shared.
+    /// How much the request consumes of each of the device's capacities. `None` if the device is not shared, and for
+    /// admin access.
     pub(super) share: Option<Rc<BTreeMap<&'d str, Quantity>>>,
     is_tainted: bool,
 }
@@ -42,7 +43,16 @@ impl<'d> Pick<'d> {
         rules: &[&DeviceTaintRule],
     ) -> Option<Self> {
         let device = candidate.device;
-        let share = consumed(device, alternative.capacity)?;
+        let driver = candidate.id.0;
+        let share = if alternative.admin_access {
+            if !is_large_enough(driver, device, alternative.capacity) {
+                return None;
+            }
+            None
+        } else {
+            let share = consumed(driver, device, alternative.capacity)?;
+            is_shared(device).then(|| Rc::new(share))
+        };
         let ruled = rules.iter().filter(|it| taints::selects(it, candidate.id));
         let mut all = ruled
             .map(|it| &it.spec.taint)
@@ -50,7 +60,7 @@ impl<'d> Pick<'d> {
         Some(Pick {
             alternative,
             candidate,
-            share: is_shared(device).then(|| Rc::new(share)),
+            share,
             is_tainted: all.any(|taint| taints::blocks(taint, alternative.tolerations)),
         })
     }
@@ -61,23 +71,27 @@ impl<'d> Pick<'d> {
             && !self.alternative.admin_access
     }
 
-    /// Whether this choice of a device for a request is compatible with the choice `other`: both requests can have
-    /// their devices, and each claim constraint that covers both is satisfied.
+    /// The device's values of the attribute that `constraint` is about, sorted.
+    fn values(&self, constraint: &Constraint<'_>) -> &'d [Scalar] {
+        let prepared = self.candidate.prepared;
+        prepared.attributes.values(constraint.attribute)
+    }
+
+    /// How many attribute values the request's constraints compare with each device that was chosen before.
+    pub(super) fn constrained_values(&self) -> usize {
+        let constraints = self.alternative.constraints.iter();
+        constraints
+            .map(|constraint| self.values(constraint).len().max(1))
+            .sum()
+    }
+
+    /// Whether both this request and the request of `other` can have their devices.
     fn goes_with(&self, other: &Self) -> bool {
         let ours = self.alternative;
         let theirs = other.alternative;
-        let coexist = self.candidate.id != other.candidate.id || self.share.is_some();
-        if ours.claim != theirs.claim {
-            return coexist || ours.admin_access || theirs.admin_access;
-        }
-        let value = |of: &Self, name| attribute(of.candidate.id.0, of.candidate.device, name);
-        let mut common = ours
-            .constraints
-            .iter()
-            .filter(|it| theirs.constraints.contains(it));
-        coexist
-            && common
-                .all(|it| it.distinct == (value(self, it.attribute) != value(other, it.attribute)))
+        self.candidate.id != other.candidate.id
+            || is_shared(self.candidate.device)
+            || (ours.claim != theirs.claim && (ours.admin_access || theirs.admin_access))
     }
 }
 
@@ -106,13 +120,35 @@ impl<'p, 'd> Earlier<'p, 'd> {
     pub(super) fn allow(&self, pick: &Pick<'d>) -> bool {
         let alternative = pick.alternative;
         let candidate = &pick.candidate;
-        let has = |name| attribute(candidate.id.0, candidate.device, name).is_some();
+        let mut constraints = alternative.constraints.iter();
         let is_free =
             || !candidate.is_taken() && self.leave_counters(pick) && self.leave_capacity(pick);
         !pick.is_tainted
             && (alternative.admin_access || is_free())
-            && alternative.constraints.iter().all(|it| has(it.attribute))
+            && constraints.all(|constraint| self.satisfy(constraint, pick))
             && self.picks.iter().all(|other| pick.goes_with(other))
+    }
+
+    /// Whether `constraint` still holds if `pick` joins the chosen devices. For `matchAttribute`, one value must be common
+    /// to all devices that the constraint covers. For `distinctAttribute`, no two of them may have a value in common.
+    fn satisfy(&self, constraint: &Constraint<'d>, pick: &Pick<'d>) -> bool {
+        let covered = || {
+            self.picks.iter().filter(|other| {
+                other.alternative.claim == pick.alternative.claim
+                    && other.alternative.constraints.contains(constraint)
+            })
+        };
+        let has = |other: &Pick<'d>, value: &Scalar| {
+            other.values(constraint).binary_search(value).is_ok()
+        };
+        let values = pick.values(constraint);
+        if constraint.distinct {
+            let is_used = |value: &Scalar| covered().any(|other| has(other, value));
+            !values.is_empty() && !values.iter().any(is_used)
+        } else {
+            let is_common = |value: &Scalar| covered().all(|other| has(other, value));
+            values.iter().any(is_common)
+        }
     }
 
     fn leave_counters(&self, pick: &Pick<'d>) -> bool {
@@ -134,20 +170,16 @@ impl<'p, 'd> Earlier<'p, 'd> {
         let others = self
             .picks
             .iter()
-            .filter(|it| it.candidate.id == candidate.id && !it.alternative.admin_access);
-        let mut shares = Vec::from_iter(others.filter_map(|it| it.share.as_deref()));
-        shares.extend(candidate.held.map(|held| &held.capacity));
-        shares.push(share);
-        candidate
-            .device
-            .capacity
-            .iter()
-            .flatten()
-            .all(|(name, total)| {
-                let each = shares
-                    .iter()
-                    .filter_map(|it| it.get(name.as_str()).copied());
-                each.sum::<Quantity>() <= amount(&total.value)
-            })
+            .filter(|it| it.candidate.id == candidate.id);
+        let earlier = Vec::from_iter(others.filter_map(|other| other.share.as_deref()));
+        let capacities = candidate.device.capacity.as_ref();
+        share.iter().all(|(name, wanted)| {
+            let picked = earlier.iter().filter_map(|share| share.get(name).copied());
+            let short = short_name(candidate.id.0, name);
+            let held = candidate.held.and_then(|held| held.capacity.get(short));
+            let used: Quantity = picked.chain(held.copied()).sum();
+            let total = capacities.and_then(|capacities| capacities.get(*name));
+            total.is_some_and(|total| used.plus(*wanted) <= amount(&total.value))
+        })
     }
 }

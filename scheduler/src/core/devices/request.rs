@@ -36,7 +36,7 @@ pub(super) struct Alternative<'d> {
     pub(super) constraints: Vec<Constraint<'d>>,
 }
 
-/// An attribute in which the devices of some requests must all agree, or all differ.
+/// An attribute in which the devices of some requests must all have a common value, or no two may have one.
 #[derive(PartialEq)]
 pub(super) struct Constraint<'d> {
     /// The index of the constraint in its claim.
@@ -155,6 +155,7 @@ pub(super) fn allocation_of(
 fn result_of(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
     let alternative = pick.alternative;
     let device = pick.candidate.device;
+    let skipped = pick.candidate.slice.skip_node_operations.clone();
     let share = pick.share.iter().flat_map(|share| share.iter());
     let consumed = ResourceList::from_iter(
         share.map(|(name, it)| ((*name).to_owned(), Quantity(it.to_string()))),
@@ -173,7 +174,7 @@ fn result_of(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
             .and_then(non_empty),
         share_id: pick.share.as_ref().map(|_| String::new()),
         consumed_capacity: Some(consumed).filter(|it| !it.is_empty()),
-        ..Default::default()
+        skip_node_operations: skipped.and_then(non_empty),
     }
 }
 

@@ -110,13 +110,14 @@ impl<'d> Search<'d> {
             return self.satisfy(goal.node, goal.later);
         }
         let amounts = candidates.iter().map(|choice| {
-            choice.alternative.constraints.len() * self.picks.len()
+            choice.constrained_values() * self.picks.len()
                 + choice.candidate.prepared.counters.len()
                 + choice.share.as_ref().map_or(0, |share| share.len())
         });
         self.spend(candidates.len() + amounts.sum::<usize>() / AMOUNTS_PER_STEP)?;
         let earlier = Earlier::new(&self.picks);
-        let open = Vec::from_iter(candidates.iter().copied().filter(|it| earlier.allow(it)));
+        let is_open = |pick: &&Pick<'d>| goal.node.supports(&pick.candidate) && earlier.allow(pick);
+        let open = Vec::from_iter(candidates.iter().copied().filter(is_open));
         for first in 0..(open.len() + 1).saturating_sub(count) {
             self.picks.push(open[first].clone());
             if let Some(ranks) = self.choose(goal, &open[first + 1..], count - 1)? {

@@ -293,3 +293,51 @@ fn the_devices_of_a_class_count_in_the_score_for_its_extended_resource() {
     let ranking = crate::core::place::rank(&mut cluster, &pod).expect("it fits");
     assert_eq!(ranking.scores, [40, 50]);
 }
+
+#[test]
+fn lists_match_by_a_value_common_to_all_and_are_distinct_without_any_common_value() {
+    let mut slice = slice("a", &[0; 5]);
+    for (position, links) in [[1, 2], [2, 3], [1, 3], [2, 4], [5, 6]].iter().enumerate() {
+        slice["devices"][position]["attributes"]["links"] = json!({"ints": links});
+    }
+    let slices = [slice];
+    let mut three = claim(&[(3, "numa == 0")]);
+    three["constraints"] = json!([{"matchAttribute": "d.io/links"}]);
+    assert_eq!(schedule(&mut cluster(&slices), "p", &three), "a0 a1 a3");
+    three["constraints"] = json!([{"distinctAttribute": "d.io/links"}]);
+    assert_eq!(schedule(&mut cluster(&slices), "p", &three), "a2 a3 a4");
+}
+
+#[test]
+fn a_device_that_skips_node_operations_needs_a_node_that_declares_the_feature() {
+    let mut slice = slice("a", &[0]);
+    slice["skipNodeOperations"] = json!(["*"]);
+    let cluster = &mut cluster(&[slice]);
+    let one = claim(&[(1, "numa == 0")]);
+    assert_eq!(schedule(cluster, "p", &one), FULL);
+    let mut node = crate::core::tests::node("a", &[]);
+    node.features = vec!["DRAOptionalNodeOperations".to_owned()];
+    cluster.set_node("a", node);
+    assert_eq!(schedule(cluster, "p", &one), "a0");
+    let assumed = cluster.devices.assumed.values().next().unwrap();
+    let skipped = &results(&assumed.allocation)[0].skip_node_operations;
+    assert_eq!(*skipped, Some(vec!["*".to_owned()]));
+}
+
+#[test]
+fn admin_access_gets_no_share_and_ignores_the_request_policy() {
+    let mut slice = slice("a", &[0]);
+    let policy = json!({"default": "1", "validValues": ["1"]});
+    slice["devices"][0]["allowMultipleAllocations"] = json!(true);
+    slice["devices"][0]["capacity"] = json!({"memory": {"value": "3", "requestPolicy": policy}});
+    let cluster = &mut cluster(&[slice]);
+    let mut admin = claim(&[(1, "numa == 0")]);
+    admin["requests"][0]["exactly"]["adminAccess"] = json!(true);
+    for (memory, expected) in [("4", FULL), ("2", "a0")] {
+        admin["requests"][0]["exactly"]["capacity"] = json!({"requests": {"d.io/memory": memory}});
+        assert_eq!(schedule(cluster, "p", &admin), expected);
+    }
+    let assumed = cluster.devices.assumed.values().next().unwrap();
+    let result = &results(&assumed.allocation)[0];
+    assert!(result.share_id.is_none() && result.consumed_capacity.is_none());
+}

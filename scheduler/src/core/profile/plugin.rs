@@ -13,6 +13,7 @@ pub enum Plugin {
     TaintToleration,
     NodeAffinity,
     NodePorts,
+    DeferredPodScheduling,
     NodeResourcesFit,
     VolumeRestrictions,
     NodeVolumeLimits,
@@ -46,6 +47,7 @@ pub enum ExtensionPoint {
     PostBind,
     PlacementGenerate,
     PlacementScore,
+    PlacementFeasible,
     PodGroupPostFilter,
 }
 
@@ -55,7 +57,7 @@ pub struct Plugins(u32);
 
 impl Plugin {
     /// All plugins. The default profile has every one of them.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::SchedulingGates,
         Self::PrioritySort,
         Self::NodeName,
@@ -63,6 +65,7 @@ impl Plugin {
         Self::TaintToleration,
         Self::NodeAffinity,
         Self::NodePorts,
+        Self::DeferredPodScheduling,
         Self::NodeResourcesFit,
         Self::VolumeRestrictions,
         Self::NodeVolumeLimits,
@@ -101,23 +104,24 @@ impl Plugin {
     /// Whether upstream's plugin can be enabled at `point`.
     pub fn extends(self, point: ExtensionPoint) -> bool {
         use ExtensionPoint::{
-            Bind, Filter, Permit, PlacementScore, PodGroupPostFilter, PostFilter, PreBind,
-            PreEnqueue, PreFilter, PreScore, QueueSort, Reserve, Score,
+            Bind, Filter, PlacementFeasible, PlacementScore, PodGroupPostFilter, PostFilter,
+            PreBind, PreEnqueue, PreFilter, PreScore, QueueSort, Reserve, Score,
         };
         let points: &[ExtensionPoint] = match self {
             Self::SchedulingGates => &[PreEnqueue],
             Self::PrioritySort => &[QueueSort],
             Self::NodeName
-            | Self::NodeUnschedulable
             | Self::NodePorts
             | Self::VolumeRestrictions
             | Self::NodeVolumeLimits
             | Self::VolumeZone
             | Self::NodeDeclaredFeatures => &[PreFilter, Filter],
-            Self::TaintToleration
-            | Self::NodeAffinity
-            | Self::PodTopologySpread
-            | Self::InterPodAffinity => &[PreFilter, Filter, PreScore, Score],
+            Self::NodeUnschedulable => &[Filter],
+            Self::TaintToleration => &[Filter, PreScore, Score],
+            Self::NodeAffinity | Self::PodTopologySpread | Self::InterPodAffinity => {
+                &[PreFilter, Filter, PreScore, Score]
+            }
+            Self::DeferredPodScheduling => &[PreFilter, Filter, Bind],
             Self::NodeResourcesFit => &[PreFilter, Filter, PreScore, Score, PlacementScore],
             Self::VolumeBinding => &[PreFilter, Filter, PreScore, Score, Reserve, PreBind],
             Self::DynamicResources => &[
@@ -130,11 +134,11 @@ impl Plugin {
                 PreBind,
                 PodGroupPostFilter,
             ],
-            Self::DefaultPreemption => &[PreEnqueue, PostFilter, PodGroupPostFilter],
+            Self::DefaultPreemption => &[PreEnqueue, PostFilter, Reserve, PodGroupPostFilter],
             Self::NodeResourcesBalancedAllocation => &[PreScore, Score],
             Self::ImageLocality => &[Score],
             Self::DefaultBinder => &[Bind],
-            Self::GangScheduling => &[PreEnqueue, Permit],
+            Self::GangScheduling => &[PreEnqueue, PlacementFeasible],
         };
         points.contains(&point)
     }
@@ -148,7 +152,7 @@ impl fmt::Display for Plugin {
 
 impl ExtensionPoint {
     /// All extension points.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::PreEnqueue,
         Self::QueueSort,
         Self::PreFilter,
@@ -163,6 +167,7 @@ impl ExtensionPoint {
         Self::PostBind,
         Self::PlacementGenerate,
         Self::PlacementScore,
+        Self::PlacementFeasible,
         Self::PodGroupPostFilter,
     ];
 

@@ -148,7 +148,7 @@ impl Scorer<'_> {
     fn usage_with_defaults(&self, slot: usize, name: &ResourceName) -> Option<Usage> {
         let total = self.usage(slot, name)?.total;
         let placed = self.cluster.nodes[slot].score_requested;
-        let pending = self.pod.score_requests.pending;
+        let pending = self.pod.score_requests;
         match name {
             ResourceName::Cpu => Usage::new(total, placed.0, pending.0),
             ResourceName::Memory => Usage::new(total, placed.1, pending.1),

@@ -15,6 +15,7 @@ impl Scenario {
             uid: name.to_owned(),
             min_count: field("min").map_or(1, |it| it.parse().expect("number")),
             priority: field("priority").map_or(0, |it| it.parse().expect("number")),
+            may_preempt: field("policy").map(|policy| policy != "Never"),
             is_preempted_whole: field("whole").is_some(),
         };
         self.cluster

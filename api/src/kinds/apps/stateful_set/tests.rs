@@ -88,11 +88,6 @@ fn invalid_fields_are_reported() {
             "spec.selector: Invalid value: {}: empty selector is invalid for statefulset",
         ),
         (
-            "/spec/selector",
-            Value::Null,
-            "spec.selector: Required value",
-        ),
-        (
             "/spec/podManagementPolicy",
             json!("Any"),
             "spec.podManagementPolicy: Invalid value: \"Any\": must be 'OrderedReady' or 'Parallel'",
@@ -105,8 +100,8 @@ fn invalid_fields_are_reported() {
         ),
         (
             "/spec/updateStrategy",
-            json!({"type": "Recreate"}),
-            "spec.updateStrategy: Invalid value: {\"type\":\"Recreate\"}: must be 'RollingUpdate' or 'OnDelete'",
+            json!({"type": "Any"}),
+            "spec.updateStrategy: Invalid value: {\"type\":\"Any\"}: must be 'RollingUpdate', 'OnDelete', or 'Recreate'",
         ),
         (
             "/spec/updateStrategy",
@@ -161,6 +156,13 @@ fn invalid_fields_are_reported() {
         let first = errors.first().map_or("", String::as_str);
         assert!(first.starts_with(expected), "{pointer}: {errors:?}");
     }
+}
+
+#[test]
+fn a_missing_selector_is_reported_last() {
+    let object = with(stateful_set(), "/spec/selector", Value::Null);
+    let errors = create(&StatefulSet, object);
+    assert_eq!(errors.last().unwrap(), "spec.selector: Required value");
 }
 
 #[test]
@@ -232,8 +234,8 @@ fn most_of_the_spec_is_immutable() {
         let errors = update(&StatefulSet, new, stateful_set());
         assert_eq!(errors.len(), 1, "{errors:?}");
         let field = pointer.split('/').nth(2).unwrap();
-        assert!(errors[0].starts_with(&format!("spec.{field}: Invalid value: ")));
-        assert!(errors[0].ends_with(": field is immutable"));
+        let expected = format!("spec.{field}: Invalid value: null: field is immutable");
+        assert_eq!(errors[0], expected);
     }
 }
 
@@ -294,4 +296,30 @@ fn claim_templates_times_selector_labels_have_a_limit() {
         validate::claim_labels(&spec, &mut errors);
         assert_eq!(errors.len(), refusals);
     }
+}
+
+#[test]
+fn the_strategy_recreate_needs_level_38_and_takes_no_options() {
+    use crate::field::errors::testing::create_at;
+    use crate::level::ApiLevel;
+
+    let errors = |level: ApiLevel, strategy: Value| {
+        let mut object = stateful_set();
+        object["spec"]["updateStrategy"] = strategy;
+        create_at(level, &StatefulSet, object)
+    };
+    assert!(errors(ApiLevel::V38, json!({"type": "Recreate"})).is_empty());
+    assert_eq!(
+        errors(ApiLevel::V37, json!({"type": "Recreate"})),
+        [
+            "spec.updateStrategy: Invalid value: {\"type\":\"Recreate\"}: must be 'RollingUpdate' or 'OnDelete'"
+        ]
+    );
+    let with_options = json!({"type": "Recreate", "rollingUpdate": {"partition": 1}});
+    assert_eq!(
+        errors(ApiLevel::V38, with_options),
+        [
+            "spec.updateStrategy.rollingUpdate: Invalid value: {\"partition\":1}: only allowed for updateStrategy 'RollingUpdate'"
+        ]
+    );
 }

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use corten_json::{Value, json};
 
 use super::claim;
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, object_at, remove, set};
 use crate::kinds::apps::workload::{
     is_zero, validate_int_or_percent, validate_non_negative, validate_selector,
     validate_selector_matches, validate_template_life, validate_template_spec,
 };
-use crate::strategy::immutable_field;
+use crate::schema::same_field;
 use crate::validation::names;
 
 const IMMUTABLE: &[&str] = &[
@@ -61,13 +62,10 @@ pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
     spec(new, depth, errors);
     let path = Path::new("spec");
     for key in IMMUTABLE {
-        immutable_field(
-            ("apps.v1.StatefulSetSpec", key),
-            new.at(key),
-            old.at(key),
-            &path.child(key),
-            errors,
-        );
+        if !same_field(("apps.v1.StatefulSetSpec", key), new.at(key), old.at(key)) {
+            let at = path.child(key);
+            errors.declarative(|errors| errors.invalid(&at, &Value::Null, "field is immutable"));
+        }
     }
 }
 
@@ -98,7 +96,11 @@ pub(super) fn spec(spec: &Value, depth: Depth, errors: &mut Errors) {
         let details = names::label(service, false);
         errors.invalid_each(&path.child("serviceName"), service, details);
     }
-    validate_selector(spec, "statefulset", errors);
+    if spec.has("selector") {
+        validate_selector(spec, "statefulset", errors);
+    } else {
+        errors.declarative(|errors| errors.required(&path.child("selector"), ""));
+    }
     validate_selector_matches(spec, errors);
     if depth != Depth::UpdateOfBroken {
         validate_template_spec(&checked_template(spec), &path.child("template"), errors);
@@ -108,9 +110,16 @@ pub(super) fn spec(spec: &Value, depth: Depth, errors: &mut Errors) {
 
 fn update_strategy(strategy: &Value, path: &Path<'_>, errors: &mut Errors) {
     let at = path.child("rollingUpdate");
+    let allows_recreate = Feature::StatefulSetRecreateStrategy.is_on(errors.level());
+    let unknown = if allows_recreate {
+        "must be 'RollingUpdate', 'OnDelete', or 'Recreate'"
+    } else {
+        "must be 'RollingUpdate' or 'OnDelete'"
+    };
     match (strategy.text("type"), strategy.opt("rollingUpdate")) {
         ("", _) => errors.required(path, ""),
-        ("OnDelete", Some(rolling)) => {
+        ("Recreate", _) if !allows_recreate => errors.invalid(path, strategy, unknown),
+        ("OnDelete" | "Recreate", Some(rolling)) => {
             errors.invalid(
                 &at,
                 rolling,
@@ -127,8 +136,8 @@ fn update_strategy(strategy: &Value, path: &Path<'_>, errors: &mut Errors) {
                 }
             }
         }
-        ("OnDelete" | "RollingUpdate", None) => {}
-        _ => errors.invalid(path, strategy, "must be 'RollingUpdate' or 'OnDelete'"),
+        ("OnDelete" | "Recreate" | "RollingUpdate", None) => {}
+        _ => errors.invalid(path, strategy, unknown),
     }
 }
 

@@ -110,9 +110,9 @@ fn mistakes_in_the_spec_are_named() {
             "/spec/scaleTargetRef",
             json!({"name": "a/b", "apiVersion": "v1"}),
             vec![
-                "spec.scaleTargetRef.kind: Required value",
                 "spec.scaleTargetRef.name: Invalid value: \"a/b\": may not contain '/'",
                 "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API group",
+                "spec.scaleTargetRef.kind: Required value",
             ],
         ),
         (

@@ -105,12 +105,7 @@ pub(super) fn validate_spec(spec: &Value, options: Options, errors: &mut Errors)
     if min.is_some_and(|min| max < min) {
         errors.invalid(&at, max, "must be greater than or equal to `minReplicas`");
     }
-    reference(
-        spec.at("scaleTargetRef"),
-        options.target,
-        &path.child("scaleTargetRef"),
-        errors,
-    );
+    scale_target(spec.at("scaleTargetRef"), options.target, errors);
     let metrics = spec.list("metrics");
     let at = path.child("metrics");
     for (i, metric) in metrics.iter().enumerate() {
@@ -127,6 +122,11 @@ pub(super) fn validate_spec(spec: &Value, options: Options, errors: &mut Errors)
             validate_rules(rules, &at.child(direction), errors);
         }
     }
+    errors.declarative(|errors| replica_bounds(min, max, options, errors));
+}
+
+fn replica_bounds(min: Option<i64>, max: i64, options: Options, errors: &mut Errors) {
+    let path = Path::new("spec");
     let allows_zero = options.had_zero_minimum || Feature::HPAScaleToZero.is_on(errors.level());
     let lowest = i64::from(!allows_zero);
     if let Some(min) = min.filter(|min| *min < lowest) {
@@ -141,12 +141,27 @@ pub(super) fn validate_spec(spec: &Value, options: Options, errors: &mut Errors)
     }
 }
 
-/// Validates an object reference in a HorizontalPodAutoscaler, such as `scaleTargetRef`. `rule` says how strictly its
-/// `apiVersion` is checked.
+/// Validates a HorizontalPodAutoscaler's `scaleTargetRef`. `rule` says how strictly its `apiVersion` is checked.
+fn scale_target(target: &Value, rule: ApiVersion, errors: &mut Errors) {
+    let path = Path::new("spec.scaleTargetRef");
+    for key in ["kind", "name"] {
+        match target.text(key) {
+            "" => errors.declarative(|errors| errors.required(&path.child(key), "")),
+            name => segment(name, "", &path.child(key), errors),
+        }
+    }
+    reference_version(target, rule, &path, errors);
+}
+
+/// Validates the reference to the object that a metric describes. `rule` says how strictly its `apiVersion` is checked.
 fn reference(reference: &Value, rule: ApiVersion, path: &Path<'_>, errors: &mut Errors) {
     for key in ["kind", "name"] {
         segment(reference.text(key), "", &path.child(key), errors);
     }
+    reference_version(reference, rule, path, errors);
+}
+
+fn reference_version(reference: &Value, rule: ApiVersion, path: &Path<'_>, errors: &mut Errors) {
     let version = reference.text("apiVersion");
     if let Some(error) = api_version_error(version, rule) {
         errors.invalid(&path.child("apiVersion"), version, error);

@@ -138,7 +138,7 @@ fn invalid_fields_are_reported() {
         (
             "/spec/maxFailedIndexes",
             json!(1),
-            "spec.backoffLimitPerIndex: Required value: when maxFailedIndexes is specified",
+            "spec.maxFailedIndexes: Invalid value: 1: requires indexed completion mode",
         ),
         (
             "/spec/backoffLimitPerIndex",
@@ -522,15 +522,15 @@ fn a_suspended_job_without_active_pods_can_be_resized_from_level_37() {
     let stopped = json!([{"type": "Suspended", "status": "True"}]);
     let time = "2024-01-01T00:00:00Z";
     for (suspend, status, errors) in [
-        (true, json!({}), [1, 0]),
+        (true, json!({}), [1, 0, 0]),
         (
             true,
             json!({"startTime": time, "conditions": stopped}),
-            [1, 0],
+            [1, 0, 0],
         ),
-        (true, json!({"startTime": time}), [1, 1]),
-        (true, json!({"active": 1, "conditions": stopped}), [1, 1]),
-        (false, json!({"conditions": stopped}), [1, 1]),
+        (true, json!({"startTime": time}), [1, 1, 1]),
+        (true, json!({"active": 1, "conditions": stopped}), [1, 1, 1]),
+        (false, json!({"conditions": stopped}), [1, 1, 1]),
     ] {
         let mut old = made(with(job(), "/spec/suspend", json!(suspend)));
         old["status"] = status;
@@ -552,5 +552,13 @@ fn a_suspended_job_keeps_its_start_time_until_level_37() {
         Operation::Status(&old).prepare_at(level, &Job, &mut new);
         new["status"]["startTime"].is_string()
     });
-    assert_eq!(kept, [true, false]);
+    assert_eq!(kept, [true, false, false]);
+}
+
+#[test]
+fn a_limit_on_failed_indexes_needs_a_backoff_limit_per_index() {
+    assert_eq!(
+        create(&Job, indexed(&json!({"maxFailedIndexes": 1}))),
+        ["spec.backoffLimitPerIndex: Required value: must be set when maxFailedIndexes is set"]
+    );
 }

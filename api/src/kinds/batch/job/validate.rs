@@ -7,8 +7,10 @@ use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, keep, object_at, remove};
 use crate::kinds::apps::workload::{validate_non_negative, validate_template_spec};
+use crate::kinds::workload_annotations;
 use crate::names;
 use crate::rules::conditions;
+use crate::rules::keys::{GROUP_TEMPLATE_NAME, PARENT_COMPOSITE_POD_GROUP, WORKLOAD_NAME};
 use crate::strategy::{immutable, immutable_field};
 
 const SPEC: &str = "batch.v1.JobSpec";
@@ -51,6 +53,7 @@ pub(super) fn job(job: &Value, errors: &mut Errors) {
     let body = job.at("spec");
     spec(body, &Path::new("spec"), errors);
     selector::validate(body, errors);
+    workload_annotations::validate_new(job, errors);
     host_names(job, errors);
 }
 
@@ -81,7 +84,18 @@ pub(super) fn change(job: &Value, stored: &Value, errors: &mut Errors) {
     for key in IMMUTABLE {
         stays(key, errors);
     }
+    annotations_change(job, stored, errors);
     host_names(job, errors);
+}
+
+/// Checks that an update of a Job or of its status keeps the annotations that tie the Job to a Workload object.
+pub(super) fn annotations_change(job: &Value, stored: &Value, errors: &mut Errors) {
+    let keys = [
+        WORKLOAD_NAME,
+        GROUP_TEMPLATE_NAME,
+        PARENT_COMPOSITE_POD_GROUP,
+    ];
+    workload_annotations::validate_change(&keys, job, stored, errors);
 }
 
 /// Validates an update of a Job's pod template. The template is immutable, except that queue controllers may change the
@@ -123,7 +137,8 @@ pub(crate) fn spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     validate_non_negative(spec, path, COUNTS, errors);
     if spec.has("maxFailedIndexes") && !spec.has("backoffLimitPerIndex") {
         let at = path.child("backoffLimitPerIndex");
-        errors.required(&at, "when maxFailedIndexes is specified");
+        let detail = "must be set when maxFailedIndexes is set";
+        errors.declarative(|errors| errors.required(&at, detail));
     }
     if let Some(manager) = spec.opt_text("managedBy") {
         managed_by(manager, &path.child("managedBy"), errors);

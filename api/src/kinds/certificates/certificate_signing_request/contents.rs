@@ -6,7 +6,7 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, parse_x509_certificate};
 
-use super::super::pem;
+use super::super::{ml_dsa, pem};
 
 /// Validates a PKCS#10 request in base64-encoded PEM, including its signature, which proves possession of the key.
 /// Returns the error message, or `None` if the request is valid.
@@ -21,6 +21,9 @@ pub(super) fn request_error(encoded: &str) -> Option<String> {
         Ok(_) => return Some("asn1: syntax error: trailing data".to_owned()),
         Err(error) => return Some(format!("asn1: structure error: {error}")),
     };
+    if ml_dsa::is_key(&request.certification_request_info.subject_pki) {
+        return Some("ML-DSA keys cannot be used for requests".to_owned());
+    }
     let algorithm = request.signature_algorithm.algorithm.to_id_string();
     match request.verify_signature() {
         Ok(()) => None,

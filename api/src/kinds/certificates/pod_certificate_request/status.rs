@@ -65,10 +65,7 @@ fn validate_decisions(conditions: &[Value], errors: &mut Errors) {
     let path = Path::new("status.conditions");
     let mut is_decided = false;
     for (i, condition) in conditions.iter().enumerate() {
-        // Upstream's error paths have a dot before this index, as in `status.conditions.[0]`
-        // (`pkg/apis/certificates/validation/validation.go`).
-        let index = format!("[{i}]");
-        let at = path.child(&index);
+        let at = path.index(i);
         let kind = condition.text("type");
         if !DECISIONS.contains(&kind) {
             errors.not_supported(&at.child("type"), kind, &DECISIONS);

@@ -12,8 +12,10 @@ use x509_parser::oid_registry::{
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509CertificationRequest};
 use x509_parser::public_key::PublicKey;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
+use crate::kinds::certificates::ml_dsa;
 
 /// The maximum size of a PodCertificateRequest's `spec.stubPKCS10Request`, in DER. Upstream has the same limit
 /// (`pkg/apis/certificates/types.go`).
@@ -82,9 +84,11 @@ fn validate_key(key: &SubjectPublicKeyInfo<'_>, path: &Path<'_>, errors: &mut Er
             }
         }
         _ if key.algorithm.algorithm == OID_SIG_ED25519 => {}
+        _ if ml_dsa::is_key(key)
+            && Feature::PodCertificateRequestMLDSAKeys.is_on(errors.level()) => {}
         _ => errors.invalid_without_value(
             path,
-            "unknown public key type; supported types are Ed25519, ECDSA, and RSA",
+            "unknown public key type; supported types are Ed25519, ECDSA, RSA, and ML-DSA",
         ),
     }
 }
@@ -135,5 +139,5 @@ fn is_signed(request: &X509CertificationRequest<'_>) -> bool {
             return key.verify(info.raw, &request.signature_value.data).is_ok();
         }
     }
-    request.verify_signature().is_ok()
+    ml_dsa::is_signed(request) || request.verify_signature().is_ok()
 }

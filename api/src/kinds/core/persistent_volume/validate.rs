@@ -125,7 +125,8 @@ fn capacity(capacity: &Value, path: &Path<'_>, errors: &mut Errors) {
         let at = path.key(name);
         let quantity = Quantity::from_json(quantity).unwrap_or(Quantity::ZERO);
         if quantity.is_negative() {
-            errors.invalid(&at, quantity.value(), "must be a valid resource quantity");
+            let detail = "must be a valid resource quantity";
+            errors.invalid(&at, quantity.to_string(), detail);
         }
         if quantity <= Quantity::ZERO {
             errors.invalid(&at, quantity.to_string(), "must be greater than zero");

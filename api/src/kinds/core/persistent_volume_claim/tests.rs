@@ -229,7 +229,7 @@ fn statuses_are_checked() {
     assert_eq!(
         details(json!({"capacity": {"storage": "-1"}, "allocatedResources": {"cpu": "1"}})),
         [
-            "status.capacity[storage]: Invalid value: -1: must be a valid resource quantity",
+            "status.capacity[storage]: Invalid value: \"-1\": must be a valid resource quantity",
             "status.allocatedResources: Unsupported value: \"cpu\": supported values: \"storage\"",
         ]
     );

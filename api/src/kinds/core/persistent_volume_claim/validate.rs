@@ -242,7 +242,8 @@ fn not_below_zero(quantity: &Value, path: &Path<'_>, errors: &mut Errors) {
     if let Ok(quantity) = Quantity::from_json(quantity)
         && quantity.is_negative()
     {
-        errors.invalid(path, quantity.value(), "must be a valid resource quantity");
+        let detail = "must be a valid resource quantity";
+        errors.invalid(path, quantity.to_string(), detail);
     }
 }
 

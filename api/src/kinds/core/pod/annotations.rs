@@ -113,6 +113,7 @@ fn agrees(annotation: &str, context: &Value, field: &str, owner: &Path<'_>, erro
             annotation == "runtime/default" || (is_seccomp && annotation == "docker/default")
         }
         "Localhost" => local.is_some(),
+        "OCI" if is_seccomp => false,
         _ => return,
     };
     let (key, noun) = if !same_type {

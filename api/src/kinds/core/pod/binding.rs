@@ -3,8 +3,17 @@
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
+use super::annotations;
+use crate::features::Feature;
+use crate::field::{Errors, Path, aggregate};
 use crate::json::{Get, object_at, remove, set};
+use crate::level::ApiLevel;
+use crate::meta::GroupKind;
 use crate::rules::conditions;
+use crate::status::Status;
+use crate::strategy::object_meta::{validate_annotations, validate_labels};
+
+const ANNOTATIONS: Path<'static> = Path::new("metadata.annotations");
 
 /// Why a pod cannot be bound to a node. Each of these errors is reported as a conflict.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +40,50 @@ pub enum BindError {
     /// The pod still has scheduling gates.
     #[error("pod {0} has non-empty .spec.schedulingGates")]
     Gated(String),
+}
+
+/// Checks the annotations and labels of a Binding, which [`bind`] copies to the pod.
+///
+/// # Errors
+/// Fails with 400 if a key or a label's value is malformed, or the annotations are too large.
+pub fn validate_metadata(binding: &Value, level: ApiLevel) -> Result<(), Status> {
+    if !Feature::BindingMetadataValidation.is_on(level) {
+        return Ok(());
+    }
+    let meta = binding.at("metadata");
+    let mut errors = Errors::at(level);
+    validate_annotations(meta.at("annotations"), &ANNOTATIONS, &mut errors);
+    let labels = Path::new("metadata.labels");
+    validate_labels(meta.at("labels"), &labels, &mut errors);
+    let result = errors.into_result().map(drop);
+    result.map_err(|errors| Status::bad_request(aggregate(&errors)))
+}
+
+/// Checks the annotations of the pod `bound`, which [`bind`] has made from the stored pod `old` and `binding`.
+///
+/// # Errors
+/// Fails with 422 if the Binding changes an annotation as no update may, or makes the annotations too large.
+pub fn validate_bound(
+    bound: &Value,
+    old: &Value,
+    binding: &Value,
+    level: ApiLevel,
+) -> Result<(), Status> {
+    if !Feature::BindingMetadataValidation.is_on(level)
+        || binding.at("metadata").is_empty_at("annotations")
+    {
+        return Ok(());
+    }
+    let mut errors = Errors::at(level);
+    annotations::validate_change(bound, old, &mut errors);
+    let merged = bound.at("metadata").at("annotations");
+    validate_annotations(merged, &ANNOTATIONS, &mut errors);
+    let kind = GroupKind {
+        group: "".into(),
+        kind: "Binding".into(),
+    };
+    let result = errors.into_result().map(drop);
+    result.map_err(|errors| Status::invalid(&kind, "", &errors))
 }
 
 /// Binds a pod to a node: sets `nodeName`, copies the Binding's annotations and labels to the pod, and sets the
@@ -116,6 +169,33 @@ mod tests {
             again.to_string(),
             "pod p is already assigned to node \"n1\""
         );
+    }
+
+    #[test]
+    fn a_binding_brings_only_metadata_that_an_update_could_set() {
+        let malformed = json!({"metadata": {"labels": {"a b": "c"}}});
+        assert!(validate_metadata(&malformed, ApiLevel::V37).is_ok());
+        let refused = validate_metadata(&malformed, ApiLevel::V38).unwrap_err();
+        assert!(refused.message.starts_with("metadata.labels: Invalid"));
+
+        let half = "x".repeat(128 << 10);
+        let old = json!({"metadata": {"annotations": {"a": half.as_str()}}, "spec": {}});
+        for (annotations, expected) in [
+            (json!({"b": half.as_str()}), "Too long"),
+            (
+                json!({"kubernetes.io/config.mirror": "x"}),
+                "may not add mirror pod annotation",
+            ),
+        ] {
+            let binding =
+                json!({"metadata": {"annotations": annotations}, "target": {"name": "n"}});
+            let mut bound = old.clone();
+            bind(&mut bound, &binding, Timestamp::UNIX_EPOCH).unwrap();
+            assert!(validate_bound(&bound, &old, &binding, ApiLevel::V37).is_ok());
+            let refused = validate_bound(&bound, &old, &binding, ApiLevel::V38).unwrap_err();
+            assert_eq!(refused.code(), 422);
+            assert!(refused.message.contains(expected), "{}", refused.message);
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, 
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::core::volume_source::default_source;
 use crate::quantity::Quantity;
+use crate::rules::resources::is_limit_only;
 
 /// The default `defaultMode` of the files in secret, configMap, downwardAPI and projected volumes.
 const FILE_MODE: i64 = 0o644;
@@ -55,7 +56,7 @@ pub(super) fn pod_only(spec: &mut Value) {
     for key in ["initContainers", "containers"] {
         for container in items_at(spec, key) {
             if let Some(resources) = container.get_mut("resources") {
-                requests_from_limits(resources, |_| true);
+                requests_from_limits(resources, |name| !is_limit_only(name));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! In-place resize: `pods/resize` changes only the CPU and memory of the pod and its containers. The node agent
-//! decides whether a resize fits and reports that in the status.
+//! In-place resize: `pods/resize` changes only the CPU and memory of the pod and its containers, and the size of its
+//! memory-backed volumes. The node agent decides whether a resize fits and reports that in the status.
 //!
 //! Invariant: a resize never changes the QoS class and never removes a request or limit.
 
@@ -9,9 +9,12 @@ use super::validate_spec;
 use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, keep, object_at, same, set};
+use crate::level::ApiLevel;
+use crate::quantity::Quantity;
 use crate::rules::json::{is_sidecar, qos_class, restarting_init_policies, spec_resources};
 use crate::rules::keys::MIRROR_POD;
 use crate::rules::resources::has_pod_level;
+use crate::schema::same_field;
 use crate::strategy::disabled::allow_values_in_use;
 
 /// The name of the pod subresource for in-place resizes.
@@ -23,9 +26,18 @@ const POD: Path<'static> = Path::new("[]");
 /// The resources that can change while a container runs.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Prepares a write to a pod's `resize` subresource: only the changes to resources are taken from `new`, and everything
-/// else is taken from `old`. If a container list in `new` does not match the old list, it is left as the client sent
-/// it, so that validation rejects it.
+/// Discards a resize's changes to the pod's volumes at an API level at which volumes cannot be resized.
+pub(super) fn prepare_volumes(new: &mut Value, old: &Value, level: ApiLevel) {
+    if !Feature::InPlacePodVerticalScalingMemoryBackedVolumes.is_on(level)
+        && let Some(spec) = new.get_mut("spec")
+    {
+        keep(spec, old.at("spec"), "volumes");
+    }
+}
+
+/// Prepares a write to a pod's `resize` subresource: only the resources and volumes are taken from `new`, and
+/// everything else is taken from `old`. If a container list in `new` does not match the old list, it is left as the
+/// client sent it, so that validation rejects it.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let mut kept = old.clone();
     let lists = ["containers", "initContainers"];
@@ -38,6 +50,7 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
                 merge_resources(spec, wanted, key);
             }
             keep(spec, wanted, "resources");
+            keep(spec, wanted, "volumes");
         }
     } else if let Some(spec) = new.get("spec") {
         set(&mut kept, "spec", spec.clone());
@@ -86,9 +99,6 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
         let detail = "Pod QOS Class may not change as a result of resizing";
         errors.invalid(&path, class, detail);
     }
-    if !node_knows_resizes(old) {
-        errors.forbidden(&path, "Pod running on node without support for resize");
-    }
     if Feature::InPlacePodLevelResourcesVerticalScaling.is_on(errors.level()) {
         nothing_removed(
             "pod-level resource",
@@ -115,7 +125,13 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
         return;
     }
     if same_containers(spec, before, &path, errors) {
-        containers(spec, before, &path, errors);
+        container_resources(spec, before, &path, errors);
+        volume_sizes(spec, before, &path.child("volumes"), errors);
+    }
+    // Changes to the fields that a resize may not touch are reported only if the resize itself is valid.
+    if errors.is_empty() {
+        rest_of_containers(spec, before, &path, errors);
+        rest_of_volumes(spec, before, &path.child("volumes"), errors);
     }
 }
 
@@ -129,16 +145,6 @@ fn never_resized(pod: &Value) -> Option<&'static str> {
     } else {
         None
     }
-}
-
-/// Whether the pod's node supports in-place resize, which it shows by reporting the resources of running containers.
-/// Until a container runs this is unknown, and the result is true.
-fn node_knows_resizes(pod: &Value) -> bool {
-    let statuses = pod.at("status").list("containerStatuses");
-    let running = statuses
-        .iter()
-        .find(|status| status.at("state").has("running"));
-    running.is_none_or(|status| status.has("resources"))
 }
 
 fn same_containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) -> bool {
@@ -161,45 +167,97 @@ fn same_containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Error
     errors.len() == found
 }
 
-fn containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let resizes_init = Feature::InPlacePodVerticalScalingInitContainers.is_on(errors.level());
-    let pairs = |key| new.list(key).iter().zip(old.list(key)).enumerate();
-    let changes_more = |new, old| !same(&masked(new, old), &masked(old, old));
-    for key in ["initContainers", "containers"] {
-        let at = path.child(key);
-        for (i, (new, old)) in pairs(key) {
-            if key == "containers" || is_sidecar(old) || resizes_init {
-                nothing_removed(
-                    "resource",
-                    new,
-                    old,
-                    &at.index(i).child("resources"),
-                    errors,
-                );
-            }
+/// The items of the list `key` in the pod specs `new` and `old`, paired by position, each pair with its index.
+fn pairs<'a>(
+    new: &'a Value,
+    old: &'a Value,
+    key: &str,
+) -> impl Iterator<Item = (usize, (&'a Value, &'a Value))> {
+    new.list(key).iter().zip(old.list(key)).enumerate()
+}
+
+fn is_resizable(init_container: &Value, level: ApiLevel) -> bool {
+    is_sidecar(init_container) || Feature::InPlacePodVerticalScalingInitContainers.is_on(level)
+}
+
+/// Checks the changes to the resources of the containers that can be resized.
+fn container_resources(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let list = path.child("containers");
+    for (i, (new, old)) in pairs(new, old, "containers") {
+        let at = list.index(i);
+        nothing_removed("resource", new, old, &at.child("resources"), errors);
+    }
+    let list = path.child("initContainers");
+    for (i, (new, old)) in pairs(new, old, "initContainers") {
+        if !is_resizable(old, errors.level()) || same(new.at("resources"), old.at("resources")) {
+            continue;
+        }
+        let at = list.index(i);
+        nothing_removed("resource", new, old, &at.child("resources"), errors);
+        for _ in restarting_init_policies(new) {
+            let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+            errors.forbidden(&at, detail);
         }
     }
-    for (_, (new, old)) in pairs("containers") {
+}
+
+/// Refuses each container in which more changes than the CPU and memory that it may change.
+fn rest_of_containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let changes_more = |new: &Value, old: &Value| !same(&masked(new, old), &masked(old, old));
+    for (_, (new, old)) in pairs(new, old, "containers") {
         if changes_more(new, old) {
             errors.forbidden(path, "only cpu and memory resources are mutable");
         }
     }
-    let at = path.child("initContainers");
-    for (i, (new, old)) in pairs("initContainers").filter(|(_, (new, old))| !same(new, old)) {
-        if !is_sidecar(new) && !resizes_init {
-            errors.forbidden(
-                path,
-                "resources for non-sidecar init containers are immutable",
-            );
-            continue;
-        }
-        if changes_more(new, old) {
+    let list = path.child("initContainers");
+    for (i, (new, old)) in pairs(new, old, "initContainers") {
+        if !is_resizable(old, errors.level()) && !same(new, old) {
+            let detail = "resources for non-sidecar init containers are immutable";
+            errors.forbidden(path, detail);
+        } else if changes_more(new, old) {
             let detail = "only cpu and memory resources for init or sidecar containers are mutable";
-            errors.forbidden(&at.index(i), detail);
+            errors.forbidden(&list.index(i), detail);
         }
-        for _ in restarting_init_policies(new) {
-            let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
-            errors.forbidden(&at.index(i), detail);
+    }
+}
+
+/// Refuses a new `sizeLimit` for an `emptyDir` volume that is not in memory.
+fn volume_sizes(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if new.list("volumes").len() != old.list("volumes").len() {
+        return;
+    }
+    let size = |source: &Value| Quantity::from_json(source.at("sizeLimit")).ok();
+    for (i, (new, old)) in pairs(new, old, "volumes") {
+        if let (Some(source), Some(before)) = (new.opt("emptyDir"), old.opt("emptyDir"))
+            && new.text("name") == old.text("name")
+            && size(source) != size(before)
+            && source.text("medium") != "Memory"
+        {
+            let detail = "sizeLimit is only mutable for memory-backed emptyDir volumes";
+            errors.forbidden(&path.index(i).child("emptyDir.sizeLimit"), detail);
+        }
+    }
+}
+
+/// Refuses every change to a pod's volumes other than to the `sizeLimit` of an `emptyDir` volume.
+fn rest_of_volumes(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if new.list("volumes").len() != old.list("volumes").len() {
+        errors.forbidden(path, "volumes may not be added or removed on resize");
+        return;
+    }
+    for (i, (new, old)) in pairs(new, old, "volumes") {
+        let at = path.index(i);
+        let mut rest = new.clone();
+        if let Some(source) = rest.get_mut("emptyDir") {
+            keep(source, old.at("emptyDir"), "sizeLimit");
+        }
+        let [rest, before] = [rest, old.clone()].map(|volume| Value::Array(vec![volume]));
+        if new.text("name") != old.text("name") {
+            let detail = "volumes may not be renamed or reordered on resize";
+            errors.forbidden(&at.child("name"), detail);
+        } else if !same_field(("core.v1.PodSpec", "volumes"), &rest, &before) {
+            let detail = "only sizeLimit of memory-backed emptyDir volumes is mutable on resize";
+            errors.forbidden(&at, detail);
         }
     }
 }

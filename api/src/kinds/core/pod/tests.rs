@@ -4,6 +4,7 @@
 mod containers;
 mod faults;
 mod levels;
+mod options;
 mod refusals;
 mod spec;
 mod updates;

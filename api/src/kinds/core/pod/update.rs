@@ -1,13 +1,14 @@
 //! Validation of pod updates. An update may change images and the active deadline, add tolerations, remove scheduling
 //! gates, and set a negative grace period to one second. The rest of the spec is immutable.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
 use corten_json::{Value, json};
 
 use super::annotations;
 use super::validate::{INT32_MAX, changed_spec};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, by_name, differences, items_at, keep, set};
 use crate::rules::json::may_restart_all;
@@ -18,7 +19,9 @@ use crate::validation::names;
 
 const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
     `spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be \
-    set to 1 if it was previously negative)";
+    set to 1 if it was previously negative),`spec.schedulingGates` (only deletions of existing scheduling gates),\
+    `spec.nodeSelector` (only additions, and only while the pod has scheduling gates),`spec.affinity.nodeAffinity` \
+    (only while the pod has scheduling gates)";
 
 /// Validates an update of a pod that does not go through a subresource.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
@@ -359,6 +362,38 @@ pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut Errors) 
                 );
             }
             Some(_) => {}
+        }
+    }
+    if Feature::EphemeralContainerNameValidation.is_on(errors.level()) {
+        names_without_status(new.at("spec"), old, &path, errors);
+    }
+}
+
+/// Refuses an added ephemeral container whose name still has a container status in the stored pod `old`. A name that
+/// another container of `spec` has is reported as a duplicate elsewhere.
+fn names_without_status(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let lists = [
+        "initContainerStatuses",
+        "containerStatuses",
+        "ephemeralContainerStatuses",
+    ];
+    let statuses = lists.map(|key| by_name(old.at("status").list(key)));
+    let mut uses: HashMap<&str, usize> = HashMap::new();
+    for key in ["initContainers", "containers", "ephemeralContainers"] {
+        for container in spec.list(key) {
+            *uses.entry(container.text("name")).or_default() += 1;
+        }
+    }
+    let stored = by_name(old.at("spec").list("ephemeralContainers"));
+    for (i, container) in spec.list("ephemeralContainers").iter().enumerate() {
+        let name = container.text("name");
+        let has_status = statuses.iter().any(|list| list.contains_key(name));
+        if has_status && !stored.contains_key(name) && uses.get(name) == Some(&1) {
+            let detail = format!(
+                "a status for container {name:?} is still present; the name may not be reused until the previous \
+                 container's status is removed"
+            );
+            errors.forbidden(&path.index(i).child("name"), detail);
         }
     }
 }

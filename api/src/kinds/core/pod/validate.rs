@@ -76,6 +76,7 @@ pub fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     active_deadline(spec, path, errors);
     network::host_names(spec, path, errors);
+    network::pod_network(spec, path, errors);
     scheduling::tolerations(spec.list("tolerations"), &path.child("tolerations"), errors);
     network::host_aliases(spec.list("hostAliases"), &path.child("hostAliases"), errors);
     if let Some(policy) = spec.opt_text("preemptionPolicy") {

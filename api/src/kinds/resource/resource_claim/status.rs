@@ -8,8 +8,8 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, object_at, remove};
 use crate::kinds::conditions::validate_conditions;
 use crate::kinds::resource::checks::{
-    CONDITIONS_MAX, OPAQUE_BYTES_MAX, binding_conditions, bounded, configuration, label, pool_name,
-    raw_object, unique,
+    CONDITIONS_MAX, OPAQUE_BYTES_MAX, binding_conditions, bounded, capacities, configuration,
+    label, pool_name, raw_object, skipped_operations, unique,
 };
 use crate::kinds::resource::claim_spec::{CONFIGS_MAX, REQUESTS_MAX, RequestNames};
 use crate::kinds::resource::formats;
@@ -181,6 +181,8 @@ fn validate_allocation(
         name_and_share(result, &at, errors);
         binding_conditions(result, &at, errors);
         validate_tolerations(result, &at, errors);
+        skipped_operations(result, &at, errors);
+        capacities(result, "consumedCapacity", &at, errors);
     }
     let at = devices_path.child("config");
     // An allocation holds the configurations of both the DeviceClass and the ResourceClaim, so it may have twice the

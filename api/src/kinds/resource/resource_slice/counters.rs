@@ -3,22 +3,25 @@
 
 use corten_json::Value;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
-use crate::kinds::resource::checks::bounded;
-use crate::validation::declarative::{short_name, unique_by};
+use crate::kinds::resource::checks::{bounded, non_negative};
+use crate::validation::declarative::{short_name, union, unique_by};
 
 /// The rules for `sharedCounters`, in which a ResourceSlice offers sets of counters.
 pub(super) const SETS: CounterList = CounterList {
     key: "sharedCounters",
     name_key: "name",
     max: 8,
+    needs_value: false,
 };
 /// The rules for `consumesCounters`, in which a device says how much it takes from sets of shared counters.
 pub(super) const CONSUMPTIONS: CounterList = CounterList {
     key: "consumesCounters",
     name_key: "counterSet",
     max: 2,
+    needs_value: true,
 };
 const COUNTERS_MAX: usize = 32;
 
@@ -28,6 +31,8 @@ pub(super) struct CounterList {
     key: &'static str,
     name_key: &'static str,
     max: usize,
+    /// Whether each counter must have a `value`. Otherwise a counter without one has the value zero.
+    needs_value: bool,
 }
 
 impl CounterList {
@@ -47,9 +52,20 @@ impl CounterList {
                 1..=COUNTERS_MAX => {}
                 count => errors.too_many(&at, count, COUNTERS_MAX),
             }
-            for (name, _) in set.entries("counters") {
+            for (name, counter) in set.entries("counters") {
                 errors.invalid_each(&at, name, short_name(name));
+                self.validate_counter(counter, &at.key(name), errors);
             }
         }
+    }
+
+    fn validate_counter(&self, counter: &Value, path: &Path<'_>, errors: &mut Errors) {
+        if !Feature::DRAStrictValidation.is_on(errors.level()) {
+            return;
+        }
+        if self.needs_value {
+            union(counter, &["value", "valueFrom"], path, errors);
+        }
+        non_negative(counter.at("value"), &path.child("value"), errors);
     }
 }

@@ -3,6 +3,7 @@
 
 use corten_json::Value;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::selectors::validate_node_selector;
@@ -23,15 +24,7 @@ pub(super) fn validate_for_slice(spec: &Value, path: &Path<'_>, errors: &mut Err
         path,
         errors,
     );
-    if let Some(selector) = spec.opt("nodeSelector")
-        && selector.list("nodeSelectorTerms").len() != 1
-    {
-        errors.invalid(
-            &path.child("nodeSelector").child("nodeSelectorTerms"),
-            selector.at("nodeSelectorTerms"),
-            "must have exactly one node selector term",
-        );
-    }
+    require_one_term(spec, path, errors);
     let one = format!("exactly one of `{}` is required", KEYS.join("`, `"));
     require_one(&given, &one, ", but multiple fields are set", path, errors);
 }
@@ -44,6 +37,9 @@ pub(super) fn validate_for_device(
 ) {
     if spec.flag("perDeviceNodeSelection") {
         let given = ways(device, "must not be empty", path, errors);
+        if Feature::DRAStrictValidation.is_on(errors.level()) {
+            require_one_term(device, path, errors);
+        }
         let one = format!(
             "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when {PER_DEVICE}"
         );
@@ -77,6 +73,19 @@ fn ways(holder: &Value, if_empty: &str, path: &Path<'_>, errors: &mut Errors) ->
         }
     }
     given
+}
+
+/// Checks that the `nodeSelector` of a ResourceSlice's spec or of a device, if there is one, has exactly one term.
+fn require_one_term(holder: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if let Some(selector) = holder.opt("nodeSelector")
+        && selector.list("nodeSelectorTerms").len() != 1
+    {
+        errors.invalid(
+            &path.child("nodeSelector").child("nodeSelectorTerms"),
+            selector.at("nodeSelectorTerms"),
+            "must have exactly one node selector term",
+        );
+    }
 }
 
 fn require_one(given: &[&str], rule: &str, if_more: &str, path: &Path<'_>, errors: &mut Errors) {

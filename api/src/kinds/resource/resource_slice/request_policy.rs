@@ -70,7 +70,7 @@ fn validate_values(
             );
         }
         if values[..i].contains(value) {
-            errors.duplicate(&at, value.as_f64().to_string());
+            errors.duplicate(&at, in_decimal(*value).to_string());
         }
     }
     if !values.contains(&default) {
@@ -151,6 +151,15 @@ fn inexact(value: Quantity, fractional: bool) -> Option<&'static str> {
     } else {
         (value > Quantity::new(i64::MAX, Format::DecimalSi))
             .then_some("must not be larger than 9223372036854775807")
+    }
+}
+
+/// The same amount in decimal format, in which the error about a duplicate value shows it.
+fn in_decimal(value: Quantity) -> Quantity {
+    if value.is_integer() {
+        Quantity::new(value.value(), Format::DecimalSi)
+    } else {
+        Quantity::from_milli(value.milli_value())
     }
 }
 

@@ -29,7 +29,7 @@ async fn events(accept: &str, more: &str) -> Vec<Value> {
     events_of(response).await
 }
 
-async fn events_of(response: Response<Body>) -> Vec<Value> {
+pub(super) async fn events_of(response: Response<Body>) -> Vec<Value> {
     assert_eq!(response.status(), StatusCode::OK);
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     let lines = bytes.split(|byte| *byte == b'\n');

@@ -110,7 +110,7 @@ fn a_saved_state_takes_other_additions_but_no_other_version() {
     let save = ["test", "run", "--with=gc", "--save=base", "true"];
     sandbox.run(&save).success();
     let older = sandbox.run(&["test", "start", "--from=base", "--kubernetes-version=1.35"]);
-    assert_not_started(&older, "the saved state is of Kubernetes 1.37");
+    assert_not_started(&older, "the saved state is of Kubernetes 1.38");
     let cluster = sandbox.start(&["--from=base", "--with=nodes=2"]);
     assert_eq!(cluster.list("/api/v1/nodes").len(), 2);
     assert_eq!(listed(&sandbox)[0]["with"], "nodes=2");

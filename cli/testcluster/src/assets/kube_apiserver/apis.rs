@@ -72,8 +72,9 @@ fn emulated_version(flags: &mut Flags) -> Result<Option<ApiLevel>> {
         [text] => {
             let minor = text.trim_start_matches("kube=").strip_prefix("1.");
             let level = minor.and_then(|minor| minor.parse().ok());
+            let served = ApiLevel::list(|level| format!("1.{level}"));
             let refusal =
-                || format!("--emulated-version={text}: a test cluster supports only 1.35 and 1.37");
+                || format!("--emulated-version={text}: a test cluster supports only {served}");
             level.map(Some).with_context(refusal)
         }
         _ => bail!("--emulated-version must name one version"),
@@ -103,7 +104,9 @@ fn feature_gates(flags: &mut Flags, level: ApiLevel) -> Result<BTreeSet<String>>
             (Some(State::Absent), _) => {
                 bail!("Kubernetes 1.{level} does not have the gate {name} yet")
             }
-            (None, _) if name != "AllBeta" => bail!("unrecognized feature gate: {name}"),
+            (None, _) if name != "AllBeta" => {
+                bail!("unrecognized feature gate: {name}")
+            }
             _ => bail!("a test cluster of Kubernetes 1.{level} does not support {name}={value}"),
         }
     }

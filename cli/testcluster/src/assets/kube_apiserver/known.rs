@@ -1,4 +1,4 @@
-//! The flags of kube-apiserver 1.37, sorted by what a test cluster does with them, and the text of `--help`.
+//! The flags of kube-apiserver 1.38, sorted by what a test cluster does with them, and the text of `--help`.
 //!
 //! In these lists, a name that ends in `?` is that of a boolean flag. Such a flag needs no value.
 
@@ -32,7 +32,7 @@ const IGNORED: &str = "\
     delete-collection-workers etcd-count-metric-poll-period etcd-db-metric-poll-interval etcd-healthcheck-timeout
     etcd-readycheck-timeout lease-reuse-duration-seconds livez-grace-period log-flush-frequency
     log-json-info-buffer-size log-json-split-stream? log-text-info-buffer-size log-text-split-stream? logging-format
-    permit-address-sharing? profiling? storage-initialization-timeout v vmodule";
+    permit-address-sharing? profiling? storage-initialization-timeout v vmodule watch-cache-max-events";
 
 /// The flags that are accepted only with the listed values, which ask for what a test cluster does anyway.
 const FIXED: &[(&str, &[&str])] = &[
@@ -74,11 +74,12 @@ const REFUSED: &str = "\
     allow-metric-labels allow-metric-labels-manifest audit-log-truncate-max-batch-size audit-log-truncate-max-event-size
     audit-webhook-truncate-max-batch-size audit-webhook-truncate-max-event-size authentication-token-webhook-cache-ttl
     authorization-policy-file coordinated-leadership-lease-duration coordinated-leadership-renew-deadline
-    coordinated-leadership-retry-period cors-allowed-origins debug-socket-path disabled-metrics
-    egress-selector-config-file encryption-provider-config encryption-provider-config-automatic-reload?
-    etcd-servers-overrides external-hostname http2-max-streams-per-connection kubelet-port kubelet-read-only-port
-    kubelet-timeout min-compatibility-version peer-advertise-ip peer-advertise-port peer-ca-file
-    service-account-max-token-expiration service-account-signing-endpoint show-hidden-metrics-for-version
+    coordinated-leadership-retry-period cors-allowed-origins debug-socket-path disable-pod-subresources disabled-metrics
+    egress-selector-config-file enable-endpoint-load-metrics? encryption-provider-config
+    encryption-provider-config-automatic-reload? etcd-servers-overrides external-hostname
+    http2-max-streams-per-connection kubelet-port kubelet-read-only-port kubelet-timeout min-compatibility-version
+    peer-advertise-ip peer-advertise-port peer-ca-file service-account-max-token-expiration
+    service-account-signing-endpoint show-hidden-metrics-for-version storage-compression-config
     strict-transport-security-directives tls-cipher-suites tls-curve-preferences tls-sni-cert-key tracing-config-file
     watch-cache-sizes";
 
@@ -145,7 +146,7 @@ pub(super) fn help() -> String {
         "Corten's API server for tests, with the flags of kube-apiserver.\n\n\
          Usage: kube-apiserver [FLAGS]\n\n\
          Environment:\n  \
-         CORTEN_TEST_VERSION  the Kubernetes version if no flag names one: 1.35 or 1.37\n  \
+         CORTEN_TEST_VERSION  the Kubernetes version if no flag names one: 1.35, 1.37 or 1.38\n  \
          CORTEN_TEST_WITH     controllers and simulated nodes to run, as in gc,deployment,nodes=3\n\n\
          Flags that work as upstream:\n  --help\n  --version\n{honoured}\n\
          Flags that are accepted only with these values:\n{fixed}\n\

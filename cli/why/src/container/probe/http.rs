@@ -43,6 +43,7 @@ pub(super) fn cause(
     let has_any = |words: &[&str]| words.iter().any(|it| got.to_lowercase().contains(it));
     let path = or_empty(&get.path);
     let uses_tls = or_empty(&get.scheme) == "HTTPS";
+    let uses_http2 = or_empty(&get.protocol) == "HTTP2";
     let is_loopback = matches!(or_empty(&get.host), "localhost" | "127.0.0.1" | "::1");
     Some(
         if is_loopback && subject.case.spec.host_network != Some(true) {
@@ -62,10 +63,15 @@ pub(super) fn cause(
         } else if uses_tls && has_any(&NOT_TLS) && !ProbeFailure::is_timeout(got) {
             let why = "it uses HTTPS, and the program does not";
             because(why, "Probe with HTTP.", json!({"scheme": "HTTP"}))
-        } else if !uses_tls && (has_any(&NOT_HTTP) || (has_status(400) && wants_tls(subject, get)))
+        } else if uses_http2 && has_any(&["http2"]) {
+            let why = "it uses HTTP/2 without TLS, and the program does not";
+            because(why, "Probe with HTTP/1.", json!({"protocol": null}))
+        } else if !uses_tls
+            && !uses_http2
+            && (has_any(&NOT_HTTP) || (has_status(400) && wants_tls(subject, get)))
         {
             let why = "it uses plain HTTP, and the program does not";
-            let advice = "Probe with HTTPS. For a port with gRPC or another protocol, use a grpc or tcpSocket probe.";
+            let advice = "Probe with HTTPS. For a port with gRPC or another protocol, use a grpc or tcpSocket probe. For HTTP/2 without TLS, set protocol to HTTP2.";
             because(why, advice, json!({"scheme": "HTTPS"}))
         } else if has_status(400) && !has_host_header(get) {
             because(

@@ -102,9 +102,7 @@ impl Generator {
                 .iter()
                 .map(|metric| self.reading(metric, count, second))
                 .collect();
-            // The generated number of observed replicas is at least one, because upstream's controller reports an
-            // undefined average in its status if there are none.
-            let observed = (simulation.replicas + self.pick(&[0, 0, 0, 1, -1])).max(1);
+            let observed = (simulation.replicas + self.pick(&[0, 0, 0, 1, -1])).max(0);
             let mut step = json!({"second": second, "replicas": simulation.replicas, "observed": observed, "refused": self.chance(3)});
             step["readings"] = readings;
             let Decision { status, events, .. } = simulation.step(&step);

@@ -17,8 +17,8 @@ pub enum FileError {
     UnclosedQuote(usize),
 }
 
-/// Reads the first value of `key` from an env file. Returns `None` if that value is empty or the key is absent. The
-/// rest of the file is not read. A value is taken literally, and may span lines.
+/// Reads the first value of `key` from an env file. Returns `None` if the key is absent. The rest of the file is not
+/// read. A value is taken literally, and may span lines.
 pub fn find_value(file: impl BufRead, key: &str) -> Result<Option<String>, FileError> {
     let mut lines = (1..).zip(file.split(b'\n').map(|line| line.map(|bytes| text(&bytes))));
     while let Some((number, line)) = lines.next() {
@@ -32,16 +32,22 @@ pub fn find_value(file: impl BufRead, key: &str) -> Result<Option<String>, FileE
             .filter(|(name, _)| !name.is_empty() && !name.ends_with(BLANKS))
             .ok_or(FileError::Syntax(number))?;
         // As in a shell, a blank after the equals sign assigns the empty string.
-        let value = if right_side.starts_with(BLANKS) {
+        let value = if is_blank_or_comment(right_side) {
             String::new()
         } else {
             quoted_value(number, right_side, &mut lines)?
         };
         if name == key {
-            return Ok(Some(value).filter(|value| !value.is_empty()));
+            return Ok(Some(value));
         }
     }
     Ok(None)
+}
+
+/// Whether the `rest` of a line begins with a blank, and has nothing after its blanks except perhaps a comment.
+fn is_blank_or_comment(rest: &str) -> bool {
+    let trimmed = rest.trim_start_matches(BLANKS);
+    rest.starts_with(BLANKS) && (trimmed.is_empty() || trimmed.starts_with('#'))
 }
 
 fn text(line: &[u8]) -> String {
@@ -63,8 +69,7 @@ fn quoted_value(
             value.push('\n');
             continue;
         };
-        let after = after.trim_start_matches(BLANKS);
-        if !after.is_empty() && !after.starts_with('#') {
+        if !after.is_empty() && !is_blank_or_comment(after) {
             return Err(FileError::Syntax(number));
         }
         return Ok(value + inside);
@@ -76,7 +81,7 @@ fn quoted_value(
 mod tests {
     use super::*;
 
-    // The expected results are those of `ParseEnv` in kubelet 1.37.2.
+    // The expected results are those of `ParseEnv` in kubelet 1.38.0.
     #[test]
     fn env_files_are_read_as_the_kubelet_reads_them() {
         let cases = [
@@ -84,8 +89,11 @@ mod tests {
             ("# note\n\n \tK='a $b \\n' # note\r\n", Ok(Some("a $b \\n"))),
             ("A='x\nK=1'\nK='one\r\ntwo'", Ok(Some("one\ntwo"))),
             ("K='first'\nK='second'\nbroken", Ok(Some("first"))),
-            ("K=''", Ok(None)),
-            ("K= 'v'\nK='w'", Ok(None)),
+            ("K=''", Ok(Some(""))),
+            ("K= \nK='w'", Ok(Some(""))),
+            ("K= # note", Ok(Some(""))),
+            ("K= 'v'\nK='w'", Err(())),
+            ("K='v'# note", Err(())),
             ("export K='v'", Ok(None)),
             ("K=v", Err(())),
             ("K=", Err(())),

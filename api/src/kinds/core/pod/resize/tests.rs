@@ -74,7 +74,6 @@ fn only_cpu_and_memory_change() {
             &[
                 "spec.initContainers[0].resources.requests: Forbidden: resource requests cannot be removed",
                 "spec.initContainers[0].resources.limits: Forbidden: resource limits cannot be removed",
-                "spec.initContainers[0]: Forbidden: only cpu and memory resources for init or sidecar containers are mutable",
             ],
         ),
         (
@@ -154,7 +153,6 @@ fn some_pods_are_never_resized() {
         )
     };
     let annotations = json!({"kubernetes.io/config.mirror": "x"});
-    let running = json!([{"name": "c", "state": {"running": {}}}]);
     for (pointer, value, expected) in [
         (
             "/metadata/annotations",
@@ -165,11 +163,6 @@ fn some_pods_are_never_resized() {
             "/spec/os",
             json!({"name": "windows"}),
             "[]: Forbidden: windows pods cannot be resized",
-        ),
-        (
-            "/status/containerStatuses",
-            running,
-            "spec: Forbidden: Pod running on node without support for resize",
         ),
     ] {
         let old = with(pod(), pointer, value);
@@ -261,5 +254,43 @@ fn policies_of_resizes_are_checked() {
         let mut object = with(pod(), "/spec/containers/0/resizePolicy", policies.clone());
         object["spec"]["restartPolicy"] = json!(restart);
         assert_eq!(create(&Pod, object), expected, "{policies}");
+    }
+}
+
+#[test]
+fn only_the_size_of_a_memory_backed_volume_changes() {
+    let volumes = json!([
+        {"name": "memory", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}},
+        {"name": "disk", "emptyDir": {}},
+    ]);
+    let old = with(pod(), "/spec/volumes", volumes);
+    for (pointer, value, expected) in [
+        ("/0/emptyDir/sizeLimit", json!("2Mi"), ""),
+        ("/0/emptyDir/sizeLimit", Value::Null, ""),
+        (
+            "/1/emptyDir/sizeLimit",
+            json!("2Mi"),
+            "spec.volumes[1].emptyDir.sizeLimit: Forbidden: sizeLimit is only mutable for memory-backed emptyDir volumes",
+        ),
+        (
+            "/1/emptyDir/medium",
+            json!("Memory"),
+            "spec.volumes[1]: Forbidden: only sizeLimit of memory-backed emptyDir volumes is mutable on resize",
+        ),
+        (
+            "/1/name",
+            json!("other"),
+            "spec.volumes[1].name: Forbidden: volumes may not be renamed or reordered on resize",
+        ),
+        (
+            "",
+            Value::Null,
+            "spec.volumes: Forbidden: volumes may not be added or removed on resize",
+        ),
+    ] {
+        let sent = with(old.clone(), &format!("/spec/volumes{pointer}"), value);
+        let (new, errors) = resized(&sent, &old);
+        assert_eq!(errors.concat(), expected, "{pointer}");
+        assert_eq!(new["spec"]["volumes"], sent["spec"]["volumes"]);
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::field::errors::testing::create_at;
 use crate::kinds::core::pod_template;
-use crate::level::ApiLevel::{V35, V37};
+use crate::level::ApiLevel::{V35, V37, V38};
 
 fn written(level: ApiLevel, operation: Operation<'_>, mut new: Value) -> (Value, String) {
     Pod.default(&mut new);
@@ -218,4 +218,94 @@ fn a_status_update_keeps_the_claim_statuses_that_it_omits() {
         json!([{"name": "a", "resourceClaimName": "b"}]),
     );
     assert_eq!(written(V37, Operation::Status(&old), new).0, old);
+}
+
+const PROTOCOL: &str = "/spec/containers/0/livenessProbe/httpGet/protocol";
+
+#[test]
+fn only_a_pod_that_is_created_at_level_38_gets_the_default_protocol() {
+    for (level, expected) in [(V37, None), (V38, Some(json!("HTTP1")))] {
+        let (new, errors) = written(level, Operation::Create, pod());
+        assert_eq!(errors, "");
+        assert_eq!(new.pointer(PROTOCOL), expected.as_ref());
+    }
+    let mut template = pod();
+    default_template(&mut template);
+    assert_eq!(template.pointer(PROTOCOL), None);
+}
+
+#[test]
+fn an_update_takes_an_absent_protocol_and_http1_as_the_same() {
+    for level in [V37, V38] {
+        let (old, _) = written(level, Operation::Create, pod());
+        for protocol in [Value::Null, json!("HTTP1")] {
+            let sent = with(old.clone(), PROTOCOL, protocol);
+            let (new, errors) = written(V38, Operation::Update(&old), sent);
+            assert_eq!(errors, "");
+            assert_eq!(new, old);
+        }
+        let sent = with(old.clone(), PROTOCOL, json!("HTTP2"));
+        let (_, errors) = written(V38, Operation::Update(&old), sent);
+        assert!(errors.starts_with("spec: Forbidden"), "{errors}");
+    }
+}
+
+#[test]
+fn a_resize_ignores_volumes_below_level_38() {
+    let memory = json!({"medium": "Memory", "sizeLimit": "1Mi"});
+    let old = stored(V37, "/spec/volumes/0/emptyDir", memory);
+    let size = "/spec/volumes/0/emptyDir/sizeLimit";
+    for (level, expected) in [(V37, "1Mi"), (V38, "2Mi")] {
+        let (new, errors) = resized(level, &old, size, json!("2Mi"));
+        assert_eq!(errors, "");
+        assert_eq!(new.pointer(size), Some(&json!(expected)));
+    }
+}
+
+#[test]
+fn an_init_limit_above_the_pod_limit_is_refused_from_level_38_unless_it_is_stored() {
+    let resources = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "3"}});
+    let mut sent = pod();
+    sent["spec"]["initContainers"] = json!([{"name": "i", "image": "i", "resources": resources}]);
+    sent["spec"]["resources"] = json!({"limits": {"cpu": "2"}});
+    assert_eq!(
+        written(V38, Operation::Create, sent.clone()).1,
+        "spec.initContainers[0].resources.limits[cpu]: Invalid value: \"3\": must be less than or equal to pod limits of 2"
+    );
+    let (old, errors) = written(V37, Operation::Create, sent);
+    assert_eq!(errors, "");
+    let limit = "/spec/initContainers/0/resources/limits/cpu";
+    assert_eq!(resized(V38, &old, limit, json!("4")).1, "");
+}
+
+#[test]
+fn an_ephemeral_container_cannot_take_the_name_of_a_leftover_status_from_level_38() {
+    let (mut old, _) = written(V37, Operation::Create, pod());
+    old["status"]["ephemeralContainerStatuses"] = json!([{"name": "e"}]);
+    let added = json!([{"name": "e", "image": "i"}]);
+    let sent = with(old.clone(), "/spec/ephemeralContainers", added);
+    let operation = Operation::Subresource("ephemeralcontainers", &old);
+    assert_eq!(written(V37, operation, sent.clone()).1, "");
+    assert_eq!(
+        written(V38, operation, sent).1,
+        "spec.ephemeralContainers[0].name: Forbidden: a status for container \"e\" is still present; the name may not be \
+         reused until the previous container's status is removed"
+    );
+}
+
+#[test]
+fn only_the_default_pod_network_is_dropped() {
+    let mut sent = with(pod(), "/spec/podNetwork", json!("Default"));
+    (sent["apiVersion"], sent["kind"]) = (json!("v1"), json!("Pod"));
+    let isolated = with(sent.clone(), "/spec/podNetwork", json!("Isolated"));
+    for level in ApiLevel::ALL {
+        let (new, errors) = written(level, Operation::Create, sent.clone());
+        assert_eq!(errors, "");
+        assert!(!new.at("spec").has("podNetwork"));
+        assert_eq!(
+            written(level, Operation::Create, isolated.clone()).1,
+            "spec.podNetwork: Forbidden: the NetworkIsolatedPods feature gate is disabled; \
+             spec.containers[0].livenessProbe.httpGet: Forbidden: may not be set when podNetwork is \"Isolated\""
+        );
+    }
 }

@@ -29,7 +29,9 @@ fn updates_change_what_they_may() {
         [
             "spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,\
           `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing \
-          tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)\n\
+          tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative),\
+          `spec.schedulingGates` (only deletions of existing scheduling gates),`spec.nodeSelector` (only additions, and \
+          only while the pod has scheduling gates),`spec.affinity.nodeAffinity` (only while the pod has scheduling gates)\n\
           spec.nodeName: from null to \"n1\""
         ]
     );

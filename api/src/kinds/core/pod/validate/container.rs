@@ -46,7 +46,6 @@ pub(super) fn containers(
 ) {
     let containers = spec.list("containers");
     let at = path.child("containers");
-    let grace = spec.int("terminationGracePeriodSeconds").unwrap_or(0);
     if containers.is_empty() {
         errors.required(&at, "");
     }
@@ -59,12 +58,7 @@ pub(super) fn containers(
         let at = at.index(i);
         common(container, spec, shared, &at, errors);
         unique_name(container, &mut taken, &at, errors);
-        probe::lifecycle(
-            container.at("lifecycle"),
-            grace,
-            &at.child("lifecycle"),
-            errors,
-        );
+        probe::lifecycle(container, spec, &at, errors);
         probe::probes(container, &at, errors);
         restart_policy(container, &at, errors);
     }
@@ -87,19 +81,13 @@ fn init<'a>(
 ) {
     let containers = spec.list("initContainers");
     let at = path.child("initContainers");
-    let grace = spec.int("terminationGracePeriodSeconds").unwrap_or(0);
     for (i, container) in containers.iter().enumerate() {
         let at = at.index(i);
         common(container, spec, shared, &at, errors);
         unique_name(container, taken, &at, errors);
         restart_policy(container, &at, errors);
         if is_sidecar(container) {
-            probe::lifecycle(
-                container.at("lifecycle"),
-                grace,
-                &at.child("lifecycle"),
-                errors,
-            );
+            probe::lifecycle(container, spec, &at, errors);
             probe::probes(container, &at, errors);
             continue;
         }

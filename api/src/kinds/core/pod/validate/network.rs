@@ -1,4 +1,4 @@
-//! Validation of a pod's hostname and DNS settings.
+//! Validation of a pod's network, hostname and DNS settings.
 
 use corten_json::Value;
 
@@ -95,6 +95,52 @@ pub(super) fn host_names(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.too_long(&at, HOSTNAME_BYTES_MAX);
     }
     errors.invalid_each(&at, name, names::subdomain(name, false));
+}
+
+/// Refuses a pod's `podNetwork`, whose feature is off at every API level. The value `Default` has been dropped before.
+pub(super) fn pod_network(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let Some(network) = spec.opt_text("podNetwork") else {
+        return;
+    };
+    let at = path.child("podNetwork");
+    errors.forbidden(&at, "the NetworkIsolatedPods feature gate is disabled");
+    if spec.flag("hostNetwork") {
+        errors.forbidden(&at, "may not be set when hostNetwork is true");
+    }
+    if network != "Isolated" {
+        return;
+    }
+    for key in ["initContainers", "containers", "ephemeralContainers"] {
+        let list = path.child(key);
+        for (i, container) in spec.list(key).iter().enumerate() {
+            isolated_container(container, &list.index(i), errors);
+        }
+    }
+}
+
+/// Refuses the probes, hooks and host ports through which a node would connect to a container of an isolated pod.
+fn isolated_container(container: &Value, path: &Path<'_>, errors: &mut Errors) {
+    const DETAIL: &str = "may not be set when podNetwork is \"Isolated\"";
+    let lifecycle = container.at("lifecycle");
+    for (field, handler) in [
+        ("livenessProbe", container.at("livenessProbe")),
+        ("readinessProbe", container.at("readinessProbe")),
+        ("startupProbe", container.at("startupProbe")),
+        ("lifecycle.postStart", lifecycle.at("postStart")),
+        ("lifecycle.preStop", lifecycle.at("preStop")),
+    ] {
+        for action in ["httpGet", "tcpSocket", "grpc"] {
+            if handler.has(action) {
+                errors.forbidden(&path.child(field).child(action), DETAIL);
+            }
+        }
+    }
+    let list = path.child("ports");
+    for (i, port) in container.list("ports").iter().enumerate() {
+        if port.int("hostPort").is_some_and(|number| number > 0) {
+            errors.forbidden(&list.index(i).child("hostPort"), DETAIL);
+        }
+    }
 }
 
 /// Validates a pod's `hostAliases`, which are entries added to the pod's `/etc/hosts`.

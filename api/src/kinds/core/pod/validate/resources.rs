@@ -4,31 +4,77 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corten_json::Value;
 
+use crate::features::Feature;
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::quantity::Quantity;
-use crate::rules::resources::{Field, is_extended_resource as is_extended, of_containers};
+use crate::rules::resources::{
+    Field, is_extended_resource as is_extended, is_limit_only, limits_above_pod, of_containers,
+};
 use crate::rules::{json, quota};
+use crate::strategy::disabled::ABOVE_POD_LIMIT;
 use crate::validation::names;
 
 const HUGE_PAGES: &str = "hugepages-";
+const PIDS: &str = "pids";
 
-/// Checks the `resources` of a container or of a whole pod.
+/// The resource names without a domain that Kubernetes defines for any kind, apart from those of huge pages.
+const STANDARD: [&str; 20] = [
+    "configmaps",
+    "cpu",
+    "ephemeral-storage",
+    "limits.cpu",
+    "limits.ephemeral-storage",
+    "limits.memory",
+    "memory",
+    "persistentvolumeclaims",
+    "pods",
+    "replicationcontrollers",
+    "requests.cpu",
+    "requests.ephemeral-storage",
+    "requests.memory",
+    "requests.storage",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+    "storage",
+];
+
+/// Checks the `resources` of a container.
 pub(crate) fn resources(resources: &Value, path: &Path<'_>, errors: &mut Errors) {
+    requirements(resources, resource_name, path, errors);
+}
+
+/// Checks the `resources` of a container or of a whole pod. `check_name` says which resource names are allowed there.
+fn requirements(
+    resources: &Value,
+    check_name: fn(&str, &Path<'_>, &mut Errors),
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let limits_path = path.child("limits");
     let requests_path = path.child("requests");
     let mut huge_pages = false;
     let mut ordinary = false;
     for (key, at) in [("limits", &limits_path), ("requests", &requests_path)] {
         for (name, raw) in resources.entries(key) {
-            resource_name(name, &at.key(name), errors);
+            let found = errors.len();
+            check_name(name, &at.key(name), errors);
+            let is_allowed = errors.len() == found;
             quantity(name, raw, &at.key(name), errors);
+            if key == "requests" && is_limit_only(name) && is_allowed {
+                let detail = format!("{name} may only be specified in limits, not requests");
+                errors.forbidden(&at.key(name), detail);
+            }
             huge_pages |= name.starts_with(HUGE_PAGES);
             ordinary |= matches!(name, "cpu" | "memory");
         }
     }
-    for (name, request) in resources.entries("requests") {
+    let requests = resources.entries("requests");
+    for (name, request) in requests.filter(|(name, _)| !is_limit_only(name)) {
         let limit = resources.at("limits").opt(name);
         request_within_limit(name, request, limit, &limits_path, &requests_path, errors);
     }
@@ -120,14 +166,31 @@ pub(crate) fn resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Validates a quantity: non-negative, an integer for extended resources, a multiple of the page size for huge pages.
+/// Checks the name of a resource in a pod's pod-level `spec.resources`.
+fn pod_resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
+    let details = names::qualified_name(name);
+    let is_known =
+        name.contains('/') || STANDARD.contains(&name) || name.starts_with("requests.hugepages-");
+    let is_supported = matches!(name, "cpu" | "memory" | PIDS) || name.starts_with(HUGE_PAGES);
+    if !details.is_empty() {
+        errors.invalid_each(path, name, details);
+    } else if !is_supported && is_known {
+        errors.not_supported(path, name, &["cpu", HUGE_PAGES, "memory"]);
+    } else if !is_supported {
+        let detail = "must be a standard resource type or fully qualified";
+        errors.invalid(path, name, detail);
+    }
+}
+
+/// Validates a quantity: non-negative, an integer for extended resources and process IDs, a multiple of the page size
+/// for huge pages.
 pub(crate) fn quantity(name: &str, raw: &Value, path: &Path<'_>, errors: &mut Errors) {
     match Quantity::from_json(raw) {
         Err(error) => errors.invalid(path, raw, error.to_string()),
         Ok(quantity) if quantity.is_negative() => {
             errors.invalid(path, quantity.to_string(), NOT_NEGATIVE)
         }
-        Ok(quantity) if is_extended(name) && !quantity.is_integer() => {
+        Ok(quantity) if (is_extended(name) || name == PIDS) && !quantity.is_integer() => {
             errors.invalid(path, quantity.to_string(), "must be an integer");
         }
         Ok(quantity) => {
@@ -211,7 +274,6 @@ pub(super) fn pod_claims(claims: &[Value], path: &Path<'_>, errors: &mut Errors)
 /// Validates pod-level resources (KEP-2837): requests must cover the containers' total, and limits each container's
 /// limit.
 pub(super) fn pod_level(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
-    const SUPPORTED: &[&str] = &["cpu", "hugepages-", "memory"];
     let Some(pod_level) = spec.opt("resources") else {
         return;
     };
@@ -220,33 +282,39 @@ pub(super) fn pod_level(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         let detail = "claims may not be set for Resources at pod-level";
         errors.forbidden(&at.child("claims"), detail);
     }
-    for key in ["limits", "requests"] {
-        let list = at.child(key);
-        for (name, _) in pod_level.entries(key) {
-            if !matches!(name, "cpu" | "memory") && !name.starts_with(HUGE_PAGES) {
-                errors.not_supported(&list.key(name), name, SUPPORTED);
-            }
-        }
+    requirements(pod_level, pod_resource_name, &at, errors);
+    if pod_level.at("limits").has(PIDS) {
+        let detail = "requires the PerPodPIDLimit feature gate";
+        errors.forbidden(&at.child("limits").key(PIDS), detail);
     }
-    resources(pod_level, &at, errors);
+    let typed = json::spec_resources(spec);
     let requests = quota::quantities(pod_level.at("requests"));
     let list = at.child("requests");
-    for (name, sum) in of_containers(&json::spec_resources(spec), Field::Requests) {
+    for (name, sum) in of_containers(&typed, Field::Requests) {
         if let Some(own) = requests.get(name).filter(|own| **own < sum) {
             let detail =
                 format!("must be greater than or equal to aggregate container requests of {sum}");
             errors.invalid(&list.key(name), own.to_string(), detail);
         }
     }
-    let limits = quota::quantities(pod_level.at("limits"));
     let list = at.child("containers");
-    for (i, container) in spec.list("containers").iter().enumerate() {
-        for (name, limit) in quota::quantities(container.at("resources").at("limits")) {
-            if let Some(own) = limits.get(&name).filter(|own| **own < limit) {
-                let detail = format!("must be less than or equal to pod limits of {own}");
-                let item = list.index(i);
-                errors.invalid(&item.key(&name).child("limits"), limit.to_string(), detail);
-            }
+    for (i, container) in typed.containers.iter().enumerate() {
+        for (name, limit, of_pod) in limits_above_pod(&typed, container) {
+            let detail = format!("{ABOVE_POD_LIMIT} {of_pod}");
+            let item = list.index(i);
+            errors.invalid(&item.key(name).child("limits"), limit.to_string(), detail);
+        }
+    }
+    if !Feature::PodLevelResourcesFixInitContainerLimits.is_on(errors.level()) {
+        return;
+    }
+    let list = path.child("initContainers");
+    for (i, container) in typed.init_containers.iter().flatten().enumerate() {
+        for (name, limit, of_pod) in limits_above_pod(&typed, container) {
+            let detail = format!("{ABOVE_POD_LIMIT} {of_pod}");
+            let item = list.index(i);
+            let limits = item.child("resources.limits");
+            errors.invalid(&limits.key(name), limit.to_string(), detail);
         }
     }
 }

@@ -33,7 +33,8 @@ pub(crate) fn tolerations(tolerations: &[Value], path: &Path<'_>, errors: &mut E
         let operator = toleration.text("operator");
         let value = toleration.text("value");
         if !key.is_empty() {
-            errors.invalid_each(&at.child("key"), key, names::qualified_name(key));
+            let details = names::qualified_name(key);
+            errors.declarative(|errors| errors.invalid_each(&at.child("key"), key, details));
         } else if operator != "Exists" {
             let detail = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
             errors.invalid(&at.child("operator"), operator, detail);

@@ -144,6 +144,20 @@ fn seccomp(profile: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
         None => {}
     }
+    seccomp_image(profile, &path.child("oci"), errors);
+}
+
+/// Checks that a seccomp profile has the field `oci` exactly if its type is `OCI`. That type is not supported, so no
+/// profile with the field is valid.
+fn seccomp_image(profile: &Value, path: &Path<'_>, errors: &mut Errors) {
+    match (profile.has("oci"), profile.text("type") == "OCI") {
+        (true, false) => errors.invalid(path, "", "may only be specified when `type` is \"OCI\""),
+        (false, true) => errors.invalid(path, "", "must be specified when `type` is \"OCI\""),
+        _ => {}
+    }
+    if profile.opt("oci").is_some_and(|oci| oci.is_empty_at("ref")) {
+        errors.required(&path.child("ref"), "");
+    }
 }
 
 fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut Errors) {

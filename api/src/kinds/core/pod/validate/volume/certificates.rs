@@ -7,6 +7,7 @@ use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::certificates::cluster_trust_bundle::name_errors;
 use crate::kinds::certificates::signer::{validate_signer_name, validate_user_annotations};
+use crate::kinds::core::pod::validate::id;
 use crate::kinds::selectors::validate_label_selector;
 use crate::rules::certificates::{KEY_TYPES, lifetime_seconds};
 
@@ -61,6 +62,7 @@ pub(super) fn pod_certificate(source: &Value, path: &Path<'_>, errors: &mut Erro
         &path.child("userAnnotations"),
         errors,
     );
+    id(source.at("user"), &path.child("user"), errors);
     if !KEY_TYPES.contains(&source.text("keyType")) {
         errors.not_supported(&path.child("keyType"), source.text("keyType"), &KEY_TYPES);
     }

@@ -10,13 +10,20 @@ use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::core::pod::validate::env::{FILE_FIELDS, field_ref, resource_ref};
+use crate::kinds::core::pod::validate::id;
 use crate::kinds::core::volume_source::{validate_host_path, validate_iscsi, validate_plugin};
 use crate::kinds::storage::validate_driver_name;
 use crate::quantity::Quantity;
 use crate::validation::names;
 
 const MODE_MAX: i64 = 0o777;
+/// The largest mode of an `emptyDir` volume, which may have the sticky bit.
+const DIRECTORY_MODE_MAX: i64 = 0o1777;
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
+/// The fields with the mode and the owner of all files of a volume.
+const OF_VOLUME: [&str; 2] = ["defaultMode", "defaultUser"];
+/// The fields with the mode and the owner of one file.
+const OF_FILE: [&str; 2] = ["mode", "user"];
 /// The source types of a pod's volume, each with its required fields, in the order in which upstream validates them
 /// (`pkg/apis/core/validation/validation.go`).
 const SOURCES: &[(&str, &[&str])] = &[
@@ -86,7 +93,7 @@ fn one_source(key: &str, value: &Value, path: &Path<'_>, errors: &mut Errors) {
         "hostPath" => validate_host_path(value, path, errors),
         "secret" | "configMap" => files(value, path, errors),
         "downwardAPI" => {
-            mode(value, "defaultMode", path, errors);
+            permissions(value, OF_VOLUME, path, errors);
             downward(value, path, errors);
         }
         "projected" => projected(value, path, errors),
@@ -162,11 +169,17 @@ fn empty_dir(value: &Value, path: &Path<'_>, errors: &mut Errors) {
             "SizeLimit field must be a valid resource quantity",
         );
     }
+    if let Some(mode) = value.int("mode")
+        && !(0..=DIRECTORY_MODE_MAX).contains(&mode)
+    {
+        let detail = "must be a number between 0 and 01777 (octal), both inclusive";
+        errors.invalid(&path.child("mode"), mode, detail);
+    }
 }
 
-/// Validates the `defaultMode` and `items` of a secret or configMap volume.
+/// Validates the default permissions and the `items` of a secret or configMap volume.
 fn files(value: &Value, path: &Path<'_>, errors: &mut Errors) {
-    mode(value, "defaultMode", path, errors);
+    permissions(value, OF_VOLUME, path, errors);
     items(value, path, errors);
 }
 
@@ -178,7 +191,7 @@ fn items(value: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.required(&at.child("key"), "");
         }
         required_file(item, &at, errors);
-        mode(item, "mode", &at, errors);
+        permissions(item, OF_FILE, &at, errors);
     }
 }
 
@@ -190,10 +203,15 @@ fn required_file(item: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-fn mode(value: &Value, key: &str, path: &Path<'_>, errors: &mut Errors) {
-    if let Some(mode) = value.int(key).filter(|mode| !(0..=MODE_MAX).contains(mode)) {
-        errors.invalid(&path.child(key), mode, MODE);
+/// Validates the mode and the owner of files, which `value` has in the fields that `keys` names.
+fn permissions(value: &Value, keys: [&str; 2], path: &Path<'_>, errors: &mut Errors) {
+    let [mode_key, user_key] = keys;
+    if let Some(mode) = value.int(mode_key)
+        && !(0..=MODE_MAX).contains(&mode)
+    {
+        errors.invalid(&path.child(mode_key), mode, MODE);
     }
+    id(value.at(user_key), &path.child(user_key), errors);
 }
 
 fn downward(value: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -216,12 +234,12 @@ fn downward(value: &Value, path: &Path<'_>, errors: &mut Errors) {
                 errors.required(path, "one of fieldRef and resourceFieldRef is required")
             }
         }
-        mode(item, "mode", path, errors);
+        permissions(item, OF_FILE, path, errors);
     }
 }
 
 fn projected(value: &Value, path: &Path<'_>, errors: &mut Errors) {
-    mode(value, "defaultMode", path, errors);
+    permissions(value, OF_VOLUME, path, errors);
     let at = path.child("sources");
     for (i, source) in value.list("sources").iter().enumerate() {
         let at = at.index(i);
@@ -244,6 +262,7 @@ fn projected(value: &Value, path: &Path<'_>, errors: &mut Errors) {
                 "downwardAPI" => downward(value, &at, errors),
                 "clusterTrustBundle" => {
                     certificates::trust_bundle(value, &at, errors);
+                    id(value.at("user"), &at.child("user"), errors);
                     required_file(value, &at, errors);
                 }
                 "podCertificate" => certificates::pod_certificate(value, &at, errors),
@@ -275,6 +294,7 @@ fn token(value: &Value, path: &Path<'_>, errors: &mut Errors) {
         );
     }
     required_file(value, path, errors);
+    id(value.at("user"), &path.child("user"), errors);
 }
 
 /// Rejects a projected volume in which two sources write the same file.
