@@ -16,6 +16,7 @@ const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=clouds"]
 fn a_cluster_on_a_cloud_starts_without_its_controller_and_leaves_it_the_addresses() -> Result<()> {
     let cluster = Cluster::bare("cloud", 2)?;
     let node_ip = format!("--node-ip={}", ip(&cluster, "h1"));

@@ -38,6 +38,7 @@ fn run_on_simulated_nodes(script: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=console"]
 fn the_console_shows_follows_and_changes_a_cluster_and_admits_no_other_page() -> Result<()> {
     let cluster = start("console")?;
     let screenshots = screenshots()?;

@@ -16,6 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const PRIVATE: &str = "private.test";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=images"]
 fn pulls_use_credentials_and_mirrors_and_verify_digests() {
     let cluster = Cluster::start("images", 1, 1).expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));

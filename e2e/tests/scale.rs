@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 const IMAGE: &str = "registry.test/web:1";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=scale"]
 fn pods_are_measured_scaled_and_failed_over() {
     let cluster = &start("scale", 1, 2);
     let _adapter = adapter::start(cluster).unwrap();

@@ -40,6 +40,7 @@ spec:
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=segments"]
 fn pods_cross_segments_by_vxlan_and_stay_direct_within() {
     let shape = Shape {
         members: 1,

@@ -107,6 +107,7 @@ fn services_keep_clients_and_follow_endpoints() {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=services"]
 fn services_work_on_cni() {
     let cluster = Cluster::start_on("svccni", 3, Network::Cni).expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));

@@ -10,6 +10,7 @@ use corten_e2e::shell::{ROOT, Shell, start};
 use corten_e2e::wait::has;
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=tenants"]
 fn a_namespace_with_a_backlog_is_named_and_others_go_on() -> Result<()> {
     let cluster = start("tenants")?;
     let careless = Shell::new(&cluster, "careless")?;

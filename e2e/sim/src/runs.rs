@@ -8,11 +8,6 @@ const CLUSTER: Simulation = Simulation {
 };
 
 #[test]
-fn a_seed_holds() {
-    CLUSTER.run(7, 1);
-}
-
-#[test]
 #[ignore = "a seed takes over a minute in this build"]
 fn seeds_hold() {
     CLUSTER.run(0, 10);

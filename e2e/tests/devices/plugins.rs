@@ -30,6 +30,7 @@ struct Node<'a> {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=devices"]
 fn pods_get_the_devices_of_a_plugin_and_wait_for_it() {
     let cluster = Cluster::start("devplug", 1, 1).expect("cluster");
     let node = Node::new(&cluster, "h1").expect("a node");

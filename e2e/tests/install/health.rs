@@ -19,6 +19,7 @@ fn the_commands_serve_scripts_and_outlast_unreadable_settings() {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=install"]
 fn a_server_names_its_disk_and_its_key_without_the_api() {
     let cluster = Cluster::install("causes", 1, 0, &[]).expect("a cluster");
     missing_key(&cluster).expect("a missing key");

@@ -29,6 +29,7 @@ fn three_servers_with_ten_thousand_objects_are_restored() {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=install"]
 fn old_servers_are_restored_and_keep_their_pods() {
     let cluster = Cluster::bare("restsame", 3).expect("hosts");
     restore_in_place(&cluster).expect("the scenario");

@@ -52,6 +52,7 @@ fn files_of_pool(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=storage"]
 fn a_clone_has_the_data_of_one_moment_and_a_life_of_its_own() -> Result<()> {
     let cluster = &with_writer("clones")?;
     let clone = |source, name, size| copy_of("PersistentVolumeClaim", source, name, size);

@@ -12,6 +12,7 @@ use super::objects::{DATA, STATEFUL_SET, WEB};
 const PAUSE: &str = "sleep 7";
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=undo"]
 fn a_command_is_taken_back_as_a_whole() -> Result<()> {
     let cluster = start("undoact")?;
     let shell = Shell::new(&cluster, "shop")?;

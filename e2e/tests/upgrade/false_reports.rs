@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{HOSTS, QUICK, contains, install_servers, releases, status};
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=upgrade"]
 fn a_worker_that_lies_is_left_out_and_catches_up_later() {
     let cluster = Cluster::bare("upglie", 2).expect("hosts");
     lie(&cluster).unwrap_or_else(|error| panic!("{error:#}\n{}", status(&cluster)));

@@ -62,6 +62,7 @@ spec: {policyName: no-exec, validationActions: [Deny]}
 "#;
 
 #[test]
+#[ignore = "takes minutes: make e2e SUITE=why"]
 fn observations_keep_to_rights_and_a_connection_is_followed_to_its_end() -> Result<()> {
     let cluster = start("whyobs")?;
     let shop = Shell::new(&cluster, "shop")?;

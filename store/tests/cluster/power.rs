@@ -48,6 +48,7 @@ fn tables(processes: &Processes) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn etcd_22340_renames_survive_a_power_loss() {
     // Automatic repair is turned off, because it would hide any data that the power loss destroys.
     let (disk, mut processes) = start(&["--repair=off"]).await;

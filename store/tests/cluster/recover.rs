@@ -60,6 +60,7 @@ async fn add(processes: &mut Processes, i: usize, members: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn one_of_three_becomes_a_cluster_and_grows_again_without_losing_a_write() {
     let mut processes = Processes::start(3).await;
     let leader = processes.leader().await;

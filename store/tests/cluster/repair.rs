@@ -266,6 +266,7 @@ async fn corruption_found_by_a_read_is_repaired_online() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn divergent_keys_are_repaired_and_the_alarm_is_cleared() {
     let args = ["--corruption-check-interval=1"];
     let differ = |dir: &Path| corruption::damage(&dir.join("state"));
@@ -288,6 +289,7 @@ async fn divergent_keys_are_repaired_and_the_alarm_is_cleared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn a_repair_completes_despite_repeated_kills() {
     for damage in [damage_log, damage_tables] {
         let mut processes = Processes::start(3).await;
@@ -518,6 +520,7 @@ async fn a_founder_that_was_alone_once_is_repaired_from_those_that_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn what_cannot_be_repaired_says_why() {
     // The only member of a cluster has no peer to repair it from.
     let mut one = Processes::start(1).await;

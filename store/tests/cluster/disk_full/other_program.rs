@@ -173,11 +173,13 @@ async fn delete_nothing(processes: &Processes) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn the_only_member_serves_reads_and_deletes_on_a_full_disk_and_heals() {
     outlast_full_disks(1, 1, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes over a minute: make test-long"]
 async fn three_members_start_again_on_full_disks_and_heal() {
     outlast_full_disks(3, 3, true).await;
 }

@@ -271,6 +271,7 @@ fn a_refused_secret_is_told_by_its_fields_and_never_by_their_values() {
 }
 
 #[test]
+#[ignore = "takes over a minute: make test-long"]
 fn changes_that_exceed_the_memory_limit_end_the_plan() {
     let cluster = Cluster::start(&["--with", "nodes=2"]);
     serve(&cluster, "web", 1, json!({}));

@@ -72,6 +72,7 @@ fn run_operator(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_workload_that_loses_rights_in_the_api_may_fail() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     run_operator(&cluster);
@@ -92,6 +93,7 @@ fn a_workload_that_loses_rights_in_the_api_may_fail() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_deletion_hangs_if_the_operator_goes_before_it_has_removed_its_finalizer() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     run_operator(&cluster);
@@ -109,6 +111,7 @@ fn a_deletion_hangs_if_the_operator_goes_before_it_has_removed_its_finalizer() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_schema_that_prunes_fields_of_existing_objects_loses_data() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     create_widget(&cluster, &[]);
@@ -125,6 +128,7 @@ fn a_schema_that_prunes_fields_of_existing_objects_loses_data() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn an_item_that_an_apply_removes_against_its_manifest_is_a_problem() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     let deployment = |names: &[&str]| {
@@ -152,6 +156,7 @@ fn an_item_that_an_apply_removes_against_its_manifest_is_a_problem() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_service_with_ready_endpoints_can_send_requests_astray() {
     let cluster = Cluster::start(&["--with", "nodes=2"]);
     let mut server = container_with(json!({"ports": [{"containerPort": 443}]}));
@@ -179,6 +184,7 @@ fn a_service_with_ready_endpoints_can_send_requests_astray() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_new_service_may_select_pods_that_lack_its_port() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     let server = container_with(json!({"ports": [{"containerPort": 443}]}));
@@ -197,6 +203,7 @@ fn a_new_service_may_select_pods_that_lack_its_port() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_service_may_select_the_pods_of_another_helm_release() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     serve(&cluster, "blue", 1, json!({}));
@@ -216,6 +223,7 @@ fn a_service_may_select_the_pods_of_another_helm_release() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_policy_that_denies_egress_cuts_an_operator_off_from_the_api() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     run_operator(&cluster);
@@ -235,6 +243,7 @@ fn a_policy_that_denies_egress_cuts_an_operator_off_from_the_api() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn an_ingress_that_loses_its_class_and_an_api_service_that_loses_its_service_are_told() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     serve(&cluster, "web", 1, json!({}));
@@ -275,6 +284,7 @@ fn an_ingress_that_loses_its_class_and_an_api_service_that_loses_its_service_are
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn an_account_that_is_created_again_invalidates_the_tokens_of_running_pods() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     run_operator(&cluster);
@@ -283,6 +293,7 @@ fn an_account_that_is_created_again_invalidates_the_tokens_of_running_pods() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_change_that_works_against_an_autoscaler_is_a_problem() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     let resources = json!({"requests": {"cpu": "10m"}});
@@ -309,6 +320,7 @@ fn a_change_that_works_against_an_autoscaler_is_a_problem() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_claim_that_is_left_behind_and_an_object_that_is_collected_are_problems() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     let spec =
@@ -331,6 +343,7 @@ fn a_claim_that_is_left_behind_and_an_object_that_is_collected_are_problems() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn the_service_of_a_conversion_webhook_counts_as_used() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     create_widget(&cluster, &[]);
@@ -347,6 +360,7 @@ fn the_service_of_a_conversion_webhook_counts_as_used() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn pods_keep_the_old_address_of_a_service_that_is_created_again() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     let service = json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 443}]}});
@@ -363,6 +377,7 @@ fn pods_keep_the_old_address_of_a_service_that_is_created_again() {
 }
 
 #[test]
+#[ignore = "these take ten minutes together: make test-long"]
 fn a_memory_limit_in_thousandths_of_a_byte_starts_no_container() {
     let cluster = Cluster::start(&["--with", "nodes=1"]);
     serve(&cluster, "web", 1, json!({}));
