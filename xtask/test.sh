@@ -77,11 +77,10 @@ install_for() {
 }
 
 # Prints a hash of the files that the long tests depend on, which is the same before and after they are committed.
-# No test reads the pages that are left out, and the results go into one of them. Tests do run the guides and runbooks.
 sources_hash() (
     export GIT_INDEX_FILE="$CORTEN_CACHE/index-$$"
     trap 'rm -f "$GIT_INDEX_FILE"' EXIT
-    git add --all -- . ':(exclude,glob)*.md' ':(exclude,glob)docs/*.md' ':(exclude)docs/record'
+    git add --all -- "${source_paths[@]}"
     git write-tree | cut -c1-12
 )
 

@@ -94,11 +94,14 @@ install_backports() {
     apt-get "${options[@]}" update
     DEBIAN_FRONTEND=noninteractive apt-get "${options[@]}" install -y --no-install-recommends "$@" >/dev/null
 }
+# Git's pathspecs for the sources that a run is recorded for. They leave out the files that runs write, so that one run does not
+# outdate the record of another, and the pages that no test reads. Tests do run the guides and runbooks.
+source_paths=(. ':(exclude,glob)'{'*.md','docs/*.md','e2e/conformance/'{results,rootless-results,not-run}.tsv} ':(exclude)'{docs/record,docs/plots,findings})
 # usage: recorded NAME COMMAND...; runs the command, and adds its result to the record of runs under that name.
 recorded() {
     local record=docs/record/runs.md began=$SECONDS status=0 result=passed commit
     commit="$(git -C "$CORTEN_ROOT" rev-parse --short=8 HEAD)"
-    git -C "$CORTEN_ROOT" diff --quiet HEAD -- . ":(exclude)docs/record" || commit+=-dirty
+    git -C "$CORTEN_ROOT" diff --quiet HEAD -- "${source_paths[@]}" || commit+=-dirty
     "${@:2}" || status=$?
     [ "$status" = 0 ] || result=failed
     # Status 2 is a usage error, and a status above 128 is a signal. Neither says anything about Corten.
