@@ -100,8 +100,9 @@ features! {
         "DeviceAttribute.bools", "DeviceAttribute.ints", "DeviceAttribute.strings", "DeviceAttribute.versions",
     ];
     DRAOptionalNodeOperations: V38 ["ResourceSliceSpec.skipNodeOperations", "DeviceRequestAllocationResult.skipNodeOperations"];
-    // Upstream made these two changes without a gate. `DeviceTaintSelector.all` is refused at lower levels and not
-    // dropped, because dropping `all: false` would leave a selector that taints every device.
+    // Upstream has no gate for the stricter validation of DRA objects or for the field `DeviceTaintSelector.all`. That
+    // field is refused at lower levels and not dropped, because dropping `all: false` would leave a selector that
+    // taints every device.
     DRAStrictValidation: V38 [];
     DeviceTaintSelectorAll: V38 [];
     EmptyDirVolumeMode: V38 ["EmptyDirVolumeSource.mode"];

@@ -1,5 +1,6 @@
-//! Validators of single fields that many kinds have: names and addresses, with upstream's messages.
+//! Validators of single fields that many kinds have: names, addresses and resources, with upstream's messages.
 
 pub mod addresses;
 pub(crate) mod declarative;
 pub mod names;
+pub(crate) mod resources;

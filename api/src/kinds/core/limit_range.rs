@@ -11,7 +11,7 @@ use crate::quantity::{Format, Quantity};
 use crate::rules::resources::is_limit_only;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
-use crate::validation::names;
+use crate::validation::{names, resources};
 
 /// `limitranges` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -70,22 +70,13 @@ impl Strategy for LimitRange {
         }
     }
 
-    fn validate(&self, object: &Value, errors: &mut Errors) {
-        let path = Path::new("spec.limits");
-        let mut types = BTreeSet::new();
-        for (i, item) in object.at("spec").list("limits").iter().enumerate() {
-            let path = path.index(i);
-            let kind = item.text("type");
-            errors.invalid_each(&path.child("type"), kind, names::qualified_name(kind));
-            if !kind.contains('/') && !TYPES.contains(&kind) {
-                let detail = "must be a standard limit type or fully qualified";
-                errors.invalid(&path.child("type"), kind, detail);
-            }
-            if !types.insert(kind) {
-                errors.duplicate(&path.child("type"), kind);
-            }
-            validate_item(item, &path, errors);
-        }
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        validate_limits(object.at("spec").list("limits"), &[], errors);
+    }
+
+    fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        let stored = old.at("spec").list("limits");
+        validate_limits(new.at("spec").list("limits"), stored, errors);
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
@@ -109,7 +100,31 @@ fn inherit(item: &mut Value, to: &str, from: &str) {
     }
 }
 
-fn validate_item(item: &Value, path: &Path<'_>, errors: &mut Errors) {
+/// Validates the items of a LimitRange. `stored` has the items of the stored object, and is empty for a new one.
+fn validate_limits(items: &[Value], stored: &[Value], errors: &mut Errors) {
+    let path = Path::new("spec.limits");
+    let mut types = BTreeSet::new();
+    for (i, item) in items.iter().enumerate() {
+        let path = path.index(i);
+        let kind = item.text("type");
+        let details = names::qualified_name(kind);
+        if !details.is_empty() {
+            errors.invalid_each(&path.child("type"), kind, details);
+        } else if !kind.contains('/') && !TYPES.contains(&kind) {
+            let detail = "must be a standard limit type or fully qualified";
+            errors.invalid(&path.child("type"), kind, detail);
+        }
+        if !types.insert(kind) {
+            errors.duplicate(&path.child("type"), kind);
+        }
+        let old = stored.iter().find(|old| old.text("type") == kind);
+        validate_item(item, old, &path, errors);
+    }
+}
+
+/// Validates one item of a LimitRange. `old` is the stored item of the same type. Release 0.2 accepted names and
+/// defaults that upstream refuses, and an update may keep those.
+fn validate_item(item: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut Errors) {
     let kind = item.text("type");
     let mut names = BTreeSet::new();
     for map in MAPS {
@@ -131,15 +146,13 @@ fn validate_item(item: &Value, path: &Path<'_>, errors: &mut Errors) {
                 errors.forbidden(&at, detail);
                 continue;
             }
-            errors.invalid_each(&at, name, names::qualified_name(name));
-            let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage" | "storage")
-                || name.starts_with("hugepages-");
-            if !name.contains('/') && !standard {
-                errors.invalid(
-                    &at,
-                    name,
-                    "must be a standard resource type or fully qualified",
-                );
+            if old.is_some_and(|old| MAPS.iter().any(|map| old.at(map).has(name))) {
+                continue;
+            }
+            if matches!(kind, "Pod" | "Container") {
+                resources::validate_container_name(name, &at, errors);
+            } else {
+                resources::validate_name(name, &at, errors);
             }
         }
     }
@@ -152,7 +165,26 @@ fn validate_item(item: &Value, path: &Path<'_>, errors: &mut Errors) {
     for name in names {
         validate_order(item, name, path, errors);
         validate_ratio(item, name, path, errors);
+        let defaults = defaults_of(item, name);
+        if kind != "Pod"
+            && !resources::may_overcommit(name)
+            && let Some((limit, request)) = defaults
+            && limit != request
+            && old.and_then(|old| defaults_of(old, name)) != defaults
+        {
+            let at = path.child("defaultRequest");
+            let detail = format!(
+                "default value {limit} must equal to defaultRequest value {request} in {name}"
+            );
+            errors.invalid(&at.key(name), request.to_string(), detail);
+        }
     }
+}
+
+/// The default limit and the default request of a LimitRange item for the resource `name`, if the item has both.
+fn defaults_of(item: &Value, name: &str) -> Option<(Quantity, Quantity)> {
+    let of = |map: &str| Quantity::from_json(item.at(map).opt(name)?).ok();
+    of("default").zip(of("defaultRequest"))
 }
 
 /// Checks that a LimitRange item's values for the resource `name` ascend in this order: `min`, `defaultRequest`,
@@ -229,8 +261,9 @@ fn validate_ratio(item: &Value, name: &str, path: &Path<'_>, errors: &mut Errors
         );
     }
     if let (Some(min), Some(max)) = (of("min"), of("max")) {
-        let highest = max.as_f64() / min.as_f64();
-        if ratio.as_f64() > highest {
+        // Dividing thousandths keeps the result exact where it can be: 0.3 / 0.1 is below 3 in floating point.
+        let highest = (max.as_f64() * 1000.0).round() / (min.as_f64() * 1000.0).round();
+        if (ratio.as_f64() * 1000.0).round() / 1000.0 > highest {
             let detail = format!("ratio {ratio} is greater than max/min = {highest:.6}");
             errors.invalid(&at, ratio.to_string(), detail);
         }
@@ -242,7 +275,7 @@ mod tests {
     use corten_json::json;
 
     use super::*;
-    use crate::field::errors::testing::create;
+    use crate::field::errors::testing::{create, update};
 
     fn range(item: Value) -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"limits": [item]}})
@@ -260,6 +293,36 @@ mod tests {
         let mut pod = range(json!({"type": "Pod", "max": {"cpu": "2"}}));
         LimitRange.default(&mut pod);
         assert_eq!(pod["spec"]["limits"][0].get("default"), None);
+    }
+
+    #[test]
+    fn what_only_release_0_2_accepted_is_refused_unless_it_is_stored() {
+        let cases = [
+            (
+                json!({"type": "Pod", "max": {"storage": "1"}}),
+                "must be a standard resource for containers",
+            ),
+            (
+                json!({"type": "Pod", "max": {"requests.example.com/a": "1"}}),
+                "extended resource name standard",
+            ),
+            (
+                json!({"type": "Container", "default": {"example.com/a": "2"}, "defaultRequest": {"example.com/a": "1"}}),
+                "default value 2 must equal to defaultRequest value 1 in example.com/a",
+            ),
+        ];
+        for (item, expected) in cases {
+            let old = range(item);
+            let found = create(&LimitRange, old.clone()).concat();
+            assert!(found.ends_with(expected), "{found}");
+            assert_eq!(update(&LimitRange, old.clone(), old), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_ratio_may_equal_max_divided_by_min() {
+        let item = json!({"type": "Pod", "min": {"cpu": "100m"}, "max": {"cpu": "300m"}, "maxLimitRequestRatio": {"cpu": "3"}});
+        assert_eq!(create(&LimitRange, range(item)), [""; 0]);
     }
 
     #[test]

@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use corten_json::Value;
 use jiff::Timestamp;
 
-use super::pod::{validate_quantity, validate_taint_effect};
-use crate::field::{Errors, Path};
+use super::pod::validate_taint_effect;
+use crate::field::{Errors, FieldError, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
+use crate::quantity::Quantity;
 use crate::strategy::descriptor::{ALL_VERBS, PROXY};
 use crate::strategy::legacy_addresses::validate_cidr;
 use crate::strategy::{
     Column, Fields, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
 use crate::validation::addresses::range_warnings;
-use crate::validation::names;
+use crate::validation::{names, resources};
 
 /// `nodes` of the core group.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -201,24 +202,16 @@ impl Strategy for Node {
     /// Validates the capacity and allocatable resources of a new Node, because a create keeps the Node's status.
     /// Duplicate addresses are rejected only on updates, as in upstream (`pkg/apis/core/validation/validation.go`).
     fn validate_new(&self, new: &Value, errors: &mut Errors) {
-        for list in ["capacity", "allocatable"] {
-            let path = Path::new("status");
-            let path = path.child(list);
-            for (name, quantity) in new.at("status").entries(list) {
-                // A Node's amount of huge pages is validated like memory, because it need not be a multiple of the page
-                // size as a container's must.
-                let resource = if name.starts_with("hugepages-") {
-                    "memory"
-                } else {
-                    name
-                };
-                validate_quantity(resource, quantity, &path.child(name), errors);
-            }
+        validate_resources(new.at("status"), &Value::Null, errors);
+        let swap = new.at("status").at("nodeInfo").at("swap").int("capacity");
+        if let Some(bytes) = swap.filter(|bytes| *bytes <= 0) {
+            let path = Path::new("metadata.nodeSwapStatus.capacity");
+            errors.invalid(&path, bytes, "must be greater than zero");
         }
     }
 
-    fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
-        self.validate_new(new, errors);
+    fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        validate_resources(new.at("status"), old.at("status"), errors);
         let path = Path::new("status.addresses");
         let addresses = new.at("status").list("addresses");
         let mut seen = std::collections::HashSet::new();
@@ -336,7 +329,29 @@ fn validate_taints(taints: &[Value], path: &Path<'_>, errors: &mut Errors) {
         }
         validate_taint_effect(taint.text("effect"), false, &at.child("effect"), errors);
         if !seen.insert((key, taint.text("effect"))) {
-            errors.duplicate(&at, taint);
+            let mut error = FieldError::duplicate(&at, taint.clone());
+            error.detail = "taints must be unique by key and effect pair".to_owned();
+            errors.push(error);
+        }
+    }
+}
+
+/// Validates the capacity and allocatable resources in a Node's status. A quantity that the stored status `old` has too
+/// is not checked, because release 0.2 accepted a fraction of `pods`.
+fn validate_resources(status: &Value, old: &Value, errors: &mut Errors) {
+    let path = Path::new("status");
+    for list in ["capacity", "allocatable"] {
+        let at = path.child(list);
+        for (name, raw) in status.entries(list) {
+            if old.at(list).opt(name) == Some(raw) {
+                continue;
+            }
+            match Quantity::from_json(raw) {
+                Ok(quantity) => {
+                    resources::validate_quantity(name, quantity, &at.child(name), errors)
+                }
+                Err(error) => errors.invalid(&at.child(name), raw, error.to_string()),
+            }
         }
     }
 }
@@ -436,6 +451,16 @@ mod tests {
         let errors = create(&Node, with(node(), "/status", status));
         assert_eq!(errors.len(), 1, "{errors:?}");
         assert!(errors[0].starts_with("status.allocatable.cpu: Invalid"));
+    }
+
+    #[test]
+    fn a_fraction_of_pods_is_refused_unless_it_is_stored() {
+        let old = with(node(), "/status", json!({"allocatable": {"pods": "1500m"}}));
+        let expected = "status.allocatable.pods: Invalid value: \"1500m\": must be an integer";
+        assert_eq!(create(&Node, old.clone()), [expected]);
+        let mut errors = Errors::new();
+        Node.validate_status(&old, &old, &mut errors);
+        assert!(errors.is_empty(), "{errors:?}");
     }
 
     #[test]

@@ -25,10 +25,7 @@ use jiff::Timestamp;
 pub(crate) use defaults::canonicalize_quantities;
 pub use defaults::{default_spec, default_template};
 pub use validate::validate_spec;
-pub(crate) use validate::{
-    validate_quantity, validate_resource_name, validate_resources, validate_taint_effect,
-    validate_tolerations,
-};
+pub(crate) use validate::{validate_resources, validate_taint_effect, validate_tolerations};
 pub use warnings::warnings;
 
 use crate::field::{Errors, Path};

@@ -1,5 +1,7 @@
 //! ResourceQuota: limits on a namespace's total resource usage and object counts.
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
@@ -8,9 +10,9 @@ use crate::json::{Get, set};
 use crate::quantity::Quantity;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration, immutable,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
-use crate::validation::names;
+use crate::validation::resources;
 
 /// `resourcequotas` of v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -35,44 +37,6 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     strategy: &ResourceQuota,
 };
 
-/// The standard quota resource names.
-const KNOWN: [&str; 23] = [
-    "configmaps",
-    "cpu",
-    "ephemeral-storage",
-    "limits.cpu",
-    "limits.ephemeral-storage",
-    "limits.memory",
-    "memory",
-    "persistentvolumeclaims",
-    "pods",
-    "replicationcontrollers",
-    "requests.cpu",
-    "requests.ephemeral-storage",
-    "requests.memory",
-    "requests.storage",
-    "resourcequotas",
-    "secrets",
-    "services",
-    "services.loadbalancers",
-    "services.nodeports",
-    "bindings",
-    "endpoints",
-    "events",
-    "limitranges",
-];
-/// Resources whose quantities must be integers.
-const WHOLE: [&str; 9] = [
-    "configmaps",
-    "persistentvolumeclaims",
-    "pods",
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "services",
-    "services.loadbalancers",
-    "services.nodeports",
-];
 const SCOPES: [&str; 7] = [
     "BestEffort",
     "CrossNamespacePodAffinity",
@@ -86,6 +50,7 @@ const CONFLICTS: [(&str, &str); 2] = [
     ("BestEffort", "NotBestEffort"),
     ("Terminating", "NotTerminating"),
 ];
+const DISALLOWED_RESOURCE: &str = "unsupported scope applied to resource";
 
 struct ResourceQuota;
 
@@ -109,26 +74,25 @@ impl Strategy for ResourceQuota {
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         validate_spec(new.at("spec"), old.at("spec"), errors);
-        let sorted = |object: &Value| {
-            let mut scopes = object.at("spec").list("scopes").to_vec();
-            scopes.sort_by_key(|scope| scope.as_str().unwrap_or_default().to_owned());
-            Value::Array(scopes)
-        };
-        immutable(
-            &sorted(new),
-            &sorted(old),
-            &Path::new("spec.scopes"),
-            errors,
-        );
+        let scopes = BTreeSet::from_iter(listed_scopes(new.at("spec")));
+        if scopes != BTreeSet::from_iter(listed_scopes(old.at("spec"))) {
+            let shown = new.at("spec").at("scopes");
+            errors.invalid(&Path::new("spec.scopes"), shown, "field is immutable");
+        }
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let path = Path::new("status");
         let status = new.at("status");
         // The quota controller copies `spec.hard` to `status.hard`, so a value that the spec has is valid there too.
-        let stored = [old.at("status"), old.at("spec")];
-        validate_quantities(status, "hard", &stored, &path, errors);
-        validate_quantities(status, "used", &[old.at("status")], &path, errors);
+        let hard = [old.at("status").at("hard"), old.at("spec").at("hard")];
+        let used = old.at("status").at("used");
+        let at = path.child("hard");
+        validate_names(status.at("hard"), &hard, &at, errors);
+        validate_quantities(status.at("hard"), &hard, &at, errors);
+        let at = path.child("used");
+        validate_names(status.at("used"), &[used, hard[0], hard[1]], &at, errors);
+        validate_quantities(status.at("used"), &[used], &at, errors);
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -158,97 +122,140 @@ impl Strategy for ResourceQuota {
 }
 
 /// Validates a quota's spec. `old` is the stored spec, or null for a new quota.
+///
+/// Release 0.2 accepted names and scopes that upstream refuses. An update may keep those that the stored spec has.
 fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("spec");
-    validate_quantities(spec, "hard", &[old], &path, errors);
-    validate_scopes(spec, &path, errors);
-    validate_selector(spec, &path, errors);
+    let at = path.child("hard");
+    validate_names(spec.at("hard"), &[old.at("hard")], &at, errors);
+    validate_quantities(spec.at("hard"), &[old.at("hard")], &at, errors);
+    validate_scopes(spec, old, &path, errors);
+    validate_selector(spec, old, &path, errors);
 }
 
-/// Validates the map of quantities that `holder` has in the field `which`. A quantity is not checked if one of the
-/// objects in `stored` has an equal one in the same place.
-fn validate_quantities(
-    holder: &Value,
-    which: &str,
-    stored: &[&Value],
-    path: &Path<'_>,
-    errors: &mut Errors,
-) {
-    for (name, value) in holder.entries(which) {
-        let at = path.child(which);
-        let at = at.key(name);
-        errors.invalid_each(&at, name, names::qualified_name(name));
-        if !name.contains('/') && !known(name) {
-            errors.invalid(
-                &at,
-                name,
-                "must be a standard resource type or fully qualified",
-            );
-        }
-        let Ok(quantity) = Quantity::from_json(value) else {
-            continue;
-        };
-        let before = |old: &Value| Quantity::from_json(old.at(which).at(name)).ok();
-        if stored.iter().any(|old| before(old) == Some(quantity)) {
-            continue;
-        }
-        if quantity.is_negative() {
-            errors.invalid(&at, value, "must be greater than or equal to 0");
-        } else if (WHOLE.contains(&name) || name.starts_with("count/")) && !quantity.is_integer() {
-            errors.invalid(&at, value, "must be an integer");
+/// Validates the resource names in the map `quantities`, except those that one of the maps in `stored` has too.
+fn validate_names(quantities: &Value, stored: &[&Value], path: &Path<'_>, errors: &mut Errors) {
+    for (name, _) in quantities.as_object().into_iter().flatten() {
+        let name = name.as_str();
+        if !stored.iter().any(|old| old.has(name)) {
+            resources::validate_quota_name(name, &path.key(name), errors);
         }
     }
 }
 
-fn known(name: &str) -> bool {
-    KNOWN.contains(&name)
-        || ["hugepages-", "requests.hugepages-", "requests."]
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
+/// Validates the values of the map `quantities`, except those that one of the maps in `stored` has for the same name.
+fn validate_quantities(
+    quantities: &Value,
+    stored: &[&Value],
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
+    for (name, value) in quantities.as_object().into_iter().flatten() {
+        let name = name.as_str();
+        let Ok(quantity) = Quantity::from_json(value) else {
+            continue;
+        };
+        let before = |old: &Value| Quantity::from_json(old.opt(name)?).ok();
+        if !stored.iter().any(|old| before(old) == Some(quantity)) {
+            resources::validate_quantity(name, quantity, &path.key(name), errors);
+        }
+    }
 }
 
-fn validate_scopes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let scopes: Vec<&str> = spec
-        .list("scopes")
+/// The scopes in a quota's `spec.scopes`.
+fn listed_scopes(spec: &Value) -> Vec<&str> {
+    spec.list("scopes")
         .iter()
         .filter_map(Value::as_str)
-        .collect();
+        .collect()
+}
+
+/// The scopes that the expressions of a quota's `spec.scopeSelector` name.
+fn selected_scopes(spec: &Value) -> Vec<&str> {
+    let expressions = spec.at("scopeSelector").list("matchExpressions");
+    expressions
+        .iter()
+        .map(|expression| expression.text("scopeName"))
+        .collect()
+}
+
+/// Whether a quota with the scope `scope` may limit the resource `name`. Only the standard names are restricted.
+fn scope_allows(scope: &str, name: &str) -> bool {
+    if !SCOPES.contains(&scope) || !resources::is_standard_for_quotas(name) {
+        return true;
+    }
+    match scope {
+        "BestEffort" => name == "pods",
+        "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
+        _ => matches!(
+            name,
+            "pods"
+                | "cpu"
+                | "memory"
+                | "limits.cpu"
+                | "limits.memory"
+                | "requests.cpu"
+                | "requests.memory"
+        ),
+    }
+}
+
+/// Counts the resources of `spec` that `scope` does not allow. A resource does not count if the stored spec `old` has
+/// it too, and `scope` is among the stored `old_scopes`.
+fn count_disallowed(scope: &str, spec: &Value, old: &Value, old_scopes: &[&str]) -> usize {
+    let had_scope = old_scopes.contains(&scope);
+    let is_stored = |name: &str| had_scope && old.at("hard").has(name);
+    spec.entries("hard")
+        .filter(|(name, _)| !scope_allows(scope, name) && !is_stored(name))
+        .count()
+}
+
+/// Counts the pairs in `scopes` that exclude each other, without those that the stored `old_scopes` have too.
+fn count_conflicts(scopes: &[&str], old_scopes: &[&str]) -> usize {
+    let is_new = |(one, other): &(&str, &str)| {
+        let has_both = |list: &[&str]| list.contains(one) && list.contains(other);
+        has_both(scopes) && !has_both(old_scopes)
+    };
+    CONFLICTS.into_iter().filter(is_new).count()
+}
+
+fn validate_scopes(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let scopes = listed_scopes(spec);
+    let old_scopes = listed_scopes(old);
     let at = path.child("scopes");
     for scope in &scopes {
         if !SCOPES.contains(scope) {
             errors.invalid(&at, spec.at("scopes"), "unsupported scope");
         }
-        let applies_to =
-            |name: &str| *scope != "BestEffort" || name == "pods" || name == "count/pods";
-        if spec.entries("hard").any(|(name, _)| !applies_to(name)) {
-            errors.invalid(
-                &at,
-                spec.at("scopes"),
-                "unsupported scope applied to resource",
-            );
+        for _ in 0..count_disallowed(scope, spec, old, &old_scopes) {
+            errors.invalid(&at, spec.at("scopes"), DISALLOWED_RESOURCE);
         }
     }
-    for (one, other) in CONFLICTS {
-        if scopes.contains(&one) && scopes.contains(&other) {
-            errors.invalid(&at, spec.at("scopes"), "conflicting scopes");
-        }
+    for _ in 0..count_conflicts(&scopes, &old_scopes) {
+        errors.invalid(&at, spec.at("scopes"), "conflicting scopes");
     }
 }
 
-fn validate_selector(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+fn validate_selector(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     let at = path.child("scopeSelector");
     let at = at.child("matchExpressions");
+    let old_scopes = selected_scopes(old);
     let expressions = spec.at("scopeSelector").list("matchExpressions");
     // Upstream's error paths omit the index of the expression (`pkg/apis/core/validation/validation.go`).
     for expression in expressions {
         let scope = expression.text("scopeName");
-        if !SCOPES.contains(&scope) {
+        let is_supported = SCOPES.contains(&scope);
+        if !is_supported {
             errors.invalid(&at.child("scopeName"), scope, "unsupported scope");
+        }
+        for _ in 0..count_disallowed(scope, spec, old, &old_scopes) {
+            errors.invalid(&at, spec.at("scopeSelector"), DISALLOWED_RESOURCE);
         }
         let values = expression.list("values");
         let operator = expression.text("operator");
-        if !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator != "Exists" {
-            let detail = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, \
+        let takes_values = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
+        if is_supported && !takes_values && operator != "Exists" {
+            let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                           ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or \
                           ResourceQuotaScopeCrossNamespacePodAffinity";
             errors.invalid(&at.child("operator"), operator, detail);
@@ -269,6 +276,10 @@ fn validate_selector(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
                 "not a valid selector operator",
             ),
         }
+    }
+    for _ in 0..count_conflicts(&selected_scopes(spec), &old_scopes) {
+        // Upstream shows `spec.scopes` in this error, and not the selector.
+        errors.invalid(&at, spec.at("scopes"), "conflicting scopes");
     }
 }
 
@@ -296,8 +307,8 @@ mod tests {
                 "spec.hard[pods]: Invalid value: \"500m\": must be an integer",
             ),
             (
-                json!({"hard": {"nonsense": "1"}}),
-                "spec.hard[nonsense]: Invalid value: \"nonsense\": must be a standard resource type or fully qualified",
+                json!({"hard": {"storage": "1"}}),
+                "spec.hard[storage]: Invalid value: \"storage\": must be a standard resource for quota",
             ),
             (
                 json!({"hard": {"pods": "1"}, "scopes": ["BestEffort", "NotBestEffort"]}),
@@ -321,6 +332,66 @@ mod tests {
         let of = |pods: &str| quota(json!({"hard": {"pods": pods}}));
         assert_eq!(update(&ResourceQuota, of("0.5"), of("500m")), [""; 0]);
         assert_eq!(update(&ResourceQuota, of("600m"), of("500m")).len(), 1);
+    }
+
+    fn selector(scopes: &[&str]) -> Value {
+        let expression =
+            |scope: &&str| json!({"scopeName": Value::from(*scope), "operator": "Exists"});
+        json!({"matchExpressions": Value::Array(scopes.iter().map(expression).collect())})
+    }
+
+    #[test]
+    fn what_only_release_0_2_accepted_is_refused_unless_it_is_stored() {
+        let cases = [
+            (json!({"hard": {"events": "1"}}), "for quota"),
+            (json!({"hard": {"requests.tea": "1"}}), "for quota"),
+            (
+                json!({"hard": {"example.com/a": "500m"}}),
+                "must be an integer",
+            ),
+            (
+                json!({"hard": {"secrets": "1"}, "scopes": ["Terminating"]}),
+                DISALLOWED_RESOURCE,
+            ),
+            (
+                json!({"hard": {"pods": "1"}, "scopeSelector": selector(&["VolumeAttributesClass"])}),
+                DISALLOWED_RESOURCE,
+            ),
+            (
+                json!({"hard": {"pods": "1"}, "scopeSelector": selector(&["BestEffort", "NotBestEffort"])}),
+                "conflicting scopes",
+            ),
+        ];
+        for (spec, expected) in cases {
+            let old = quota(spec);
+            let found = create(&ResourceQuota, old.clone()).concat();
+            assert!(found.ends_with(expected), "{found}");
+            assert_eq!(update(&ResourceQuota, old.clone(), old.clone()), [""; 0]);
+            let mut counted = old.clone();
+            let hard = old.at("spec").at("hard");
+            counted["status"] = json!({"hard": hard});
+            let mut errors = Errors::new();
+            ResourceQuota.validate_status(&counted, &old, &mut errors);
+            assert!(errors.is_empty(), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn a_scope_restricts_only_standard_names_that_are_new() {
+        let of = |hard: Value| quota(json!({"hard": hard, "scopes": ["BestEffort"]}));
+        assert_eq!(
+            create(&ResourceQuota, of(json!({"count/foo": "1"}))),
+            [""; 0]
+        );
+        let old = of(json!({"cpu": "1"}));
+        assert_eq!(
+            update(&ResourceQuota, of(json!({"cpu": "2"})), old.clone()),
+            [""; 0]
+        );
+        assert_eq!(
+            update(&ResourceQuota, of(json!({"memory": "1"})), old).len(),
+            1
+        );
     }
 
     #[test]

@@ -73,7 +73,12 @@ impl Strategy for Secret {
         validate_type(object, &path, errors);
     }
 
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        validate_docker_config_is_object(object, &Value::Null, errors);
+    }
+
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        validate_docker_config_is_object(new, old, errors);
         errors.declarative(|errors| {
             declared_immutable(new.at("type"), old.at("type"), &Path::new("type"), errors);
         });
@@ -148,6 +153,39 @@ fn validate_json(data: &Value, key: &str, path: &Path<'_>, errors: &mut Errors) 
     }
 }
 
+/// Refuses registry credentials that are valid JSON but neither an object nor null. Release 0.2 accepted those, so an
+/// update may keep what the stored Secret `old` has.
+fn validate_docker_config_is_object(secret: &Value, old: &Value, errors: &mut Errors) {
+    let key = match secret.text("type") {
+        "kubernetes.io/dockercfg" => ".dockercfg",
+        "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
+        _ => return,
+    };
+    let text = secret.at("data").text(key);
+    if text == old.at("data").text(key) {
+        return;
+    }
+    let bytes = STANDARD.decode(text).unwrap_or_default();
+    let found = match bytes.trim_ascii_start().first() {
+        Some(b'{' | b'n') | None => return,
+        Some(b'[') => "array",
+        Some(b'"') => "string",
+        Some(b't' | b'f') => "bool",
+        Some(_) => "number",
+    };
+    // `validate_json` reports text that is not JSON at all.
+    if serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok() {
+        let detail = format!(
+            "json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"
+        );
+        errors.invalid(
+            &Path::new("data").key(key),
+            "<secret contents redacted>",
+            detail,
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use corten_json::json;
@@ -196,6 +234,14 @@ mod tests {
         for (object, expected) in cases {
             assert_eq!(create(&Secret, object), expected);
         }
+    }
+
+    #[test]
+    fn registry_credentials_are_a_json_object_unless_they_are_stored() {
+        let list = secret("kubernetes.io/dockercfg", json!({".dockercfg": "W10="}));
+        let found = create(&Secret, list.clone()).concat();
+        assert!(found.contains("cannot unmarshal array"), "{found}");
+        assert_eq!(update(&Secret, list.clone(), list), [""; 0]);
     }
 
     #[test]

@@ -125,6 +125,7 @@ mod tests {
         assert_eq!(
             create(&RuntimeClass, with(class(), "/overhead", wild)),
             [
+                "overhead.limits[tea]: Invalid value: \"tea\": must be a standard resource type or fully qualified",
                 "overhead.limits[tea]: Invalid value: \"tea\": must be a standard resource for containers"
             ]
         );

@@ -196,6 +196,7 @@ fn mistakes_in_metrics_are_named() {
             json!({"type": "ContainerResource", "containerResource": {
                 "name": "tea", "target": {"type": "Utilization", "averageUtilization": 5}}}),
             vec![
+                "spec.metrics[0].containerResource.name: Invalid value: \"tea\": must be a standard resource type or fully qualified",
                 "spec.metrics[0].containerResource.name: Invalid value: \"tea\": must be a standard resource for \
                  containers",
                 "spec.metrics[0].containerResource.container: Required value: must specify a container",

@@ -7,9 +7,9 @@ use crate::features::Feature;
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
 use crate::json::Get;
-use crate::kinds::core::pod::validate_resource_name;
 use crate::quantity::Quantity;
 use crate::validation::names;
+use crate::validation::resources::validate_container_name;
 
 /// The maximum `periodSeconds` of a HorizontalPodAutoscaler's scaling policy.
 const PERIOD_SECONDS_MAX: i64 = 1800;
@@ -261,7 +261,7 @@ fn container(source: &Value, path: &Path<'_>, errors: &mut Errors) {
     let at = path.child("name");
     match source.text("name") {
         "" => errors.required(&at, "must specify a resource name"),
-        name => validate_resource_name(name, &at, errors),
+        name => validate_container_name(name, &at, errors),
     }
     let at = path.child("container");
     match source.text("container") {

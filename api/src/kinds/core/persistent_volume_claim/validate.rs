@@ -13,6 +13,7 @@ use crate::schema::same_field;
 use crate::strategy::immutable;
 use crate::strategy::object_meta::validate_bare_template;
 use crate::validation::names;
+use crate::validation::resources::is_native;
 
 const CLASS: &str = "storageClassName";
 const ATTRIBUTES_CLASS: &str = "volumeAttributesClassName";
@@ -255,8 +256,7 @@ fn resource_key(name: &str, path: &Path<'_>, errors: &mut Errors) -> bool {
         errors.invalid_each(path, name, details);
         return false;
     }
-    let native = !name.contains('/') || name.contains("kubernetes.io/");
-    if native && name != "storage" {
+    if is_native(name) && name != "storage" {
         errors.not_supported(path, name, &["storage"]);
         return false;
     }

@@ -16,8 +16,6 @@ use std::collections::HashSet;
 
 use corten_json::Value;
 
-pub(crate) use resources::quantity as validate_quantity;
-pub(crate) use resources::resource_name as validate_resource_name;
 pub(crate) use resources::resources as validate_resources;
 pub(crate) use scheduling::taint_effect as validate_taint_effect;
 pub(crate) use scheduling::tolerations as validate_tolerations;

@@ -154,7 +154,7 @@ fn inexact(value: Quantity, fractional: bool) -> Option<&'static str> {
     }
 }
 
-/// The same amount in decimal format, in which the error about a duplicate value shows it.
+/// Converts the quantity `value` to decimal format. The error about a duplicate in a request policy shows it that way.
 fn in_decimal(value: Quantity) -> Quantity {
     if value.is_integer() {
         Quantity::new(value.value(), Format::DecimalSi)

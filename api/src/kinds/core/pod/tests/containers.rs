@@ -281,9 +281,14 @@ fn resources() {
         (
             r,
             json!({"requests": {"rubbish": "1"}}),
-            &[&format!(
-                "{at}.requests[rubbish]: Invalid value: \"rubbish\": must be a standard resource for containers"
-            )],
+            &[
+                &format!(
+                    "{at}.requests[rubbish]: Invalid value: \"rubbish\": must be a standard resource type or fully qualified"
+                ),
+                &format!(
+                    "{at}.requests[rubbish]: Invalid value: \"rubbish\": must be a standard resource for containers"
+                ),
+            ],
         ),
         (
             r,

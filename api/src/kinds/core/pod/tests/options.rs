@@ -117,6 +117,7 @@ fn limits_of_pids_and_swap_are_refused_and_never_become_requests() {
             "/spec/containers/0/resources/limits/swap",
             json!("1Gi"),
             &[
+                r#"spec.containers[0].resources.limits[swap]: Invalid value: "swap": must be a standard resource type or fully qualified"#,
                 r#"spec.containers[0].resources.limits[swap]: Invalid value: "swap": must be a standard resource for containers"#,
             ],
         ),

@@ -5,47 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use corten_json::Value;
 
 use crate::features::Feature;
-use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::quantity::Quantity;
-use crate::rules::resources::{
-    Field, is_extended_resource as is_extended, is_limit_only, limits_above_pod, of_containers,
-};
+use crate::rules::resources::{Field, is_limit_only, limits_above_pod, of_containers};
 use crate::rules::{json, quota};
 use crate::strategy::disabled::ABOVE_POD_LIMIT;
 use crate::validation::names;
-
-const HUGE_PAGES: &str = "hugepages-";
-const PIDS: &str = "pids";
-
-/// The resource names without a domain that Kubernetes defines for any kind, apart from those of huge pages.
-const STANDARD: [&str; 20] = [
-    "configmaps",
-    "cpu",
-    "ephemeral-storage",
-    "limits.cpu",
-    "limits.ephemeral-storage",
-    "limits.memory",
-    "memory",
-    "persistentvolumeclaims",
-    "pods",
-    "replicationcontrollers",
-    "requests.cpu",
-    "requests.ephemeral-storage",
-    "requests.memory",
-    "requests.storage",
-    "resourcequotas",
-    "secrets",
-    "services",
-    "services.loadbalancers",
-    "services.nodeports",
-    "storage",
-];
+use crate::validation::resources::{
+    HUGE_PAGES, PIDS, may_overcommit, validate_container_name, validate_name, validate_quantity,
+};
 
 /// Checks the `resources` of a container.
 pub(crate) fn resources(resources: &Value, path: &Path<'_>, errors: &mut Errors) {
-    requirements(resources, resource_name, path, errors);
+    requirements(resources, validate_container_name, path, errors);
 }
 
 /// Checks the `resources` of a container or of a whole pod. `check_name` says which resource names are allowed there.
@@ -110,7 +83,7 @@ pub(super) fn resize_policy(
 pub(super) fn overhead(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let path = path.child("overhead");
     for (name, raw) in spec.entries("overhead") {
-        resource_name(name, &path.key(name), errors);
+        validate_container_name(name, &path.key(name), errors);
         quantity(name, raw, &path.key(name), errors);
     }
 }
@@ -144,63 +117,31 @@ fn request_within_limit(
     }
 }
 
-/// Whether a container's request for this resource may be lower than its limit. Extended resources and huge pages
-/// cannot be overcommitted.
-fn may_overcommit(name: &str) -> bool {
-    !is_extended(name) && !name.starts_with(HUGE_PAGES)
-}
-
-/// Checks the name of a resource that containers may ask for.
-pub(crate) fn resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    let details = names::qualified_name(name);
-    if !details.is_empty() {
-        errors.invalid_each(path, name, details);
-    } else if !name.contains('/') {
-        let standard =
-            matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with(HUGE_PAGES);
-        if !standard {
-            errors.invalid(path, name, "must be a standard resource for containers");
-        }
-    } else if !is_extended(name) && !name.contains("kubernetes.io/") {
-        errors.invalid(path, name, "doesn't follow extended resource name standard");
-    }
-}
-
 /// Checks the name of a resource in a pod's pod-level `spec.resources`.
 fn pod_resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    let details = names::qualified_name(name);
-    let is_known =
-        name.contains('/') || STANDARD.contains(&name) || name.starts_with("requests.hugepages-");
-    let is_supported = matches!(name, "cpu" | "memory" | PIDS) || name.starts_with(HUGE_PAGES);
-    if !details.is_empty() {
-        errors.invalid_each(path, name, details);
-    } else if !is_supported && is_known {
+    if name == PIDS {
+        return;
+    }
+    let found = errors.len();
+    validate_name(name, path, errors);
+    let is_supported = matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES);
+    if errors.len() == found && !is_supported {
         errors.not_supported(path, name, &["cpu", HUGE_PAGES, "memory"]);
-    } else if !is_supported {
-        let detail = "must be a standard resource type or fully qualified";
-        errors.invalid(path, name, detail);
     }
 }
 
-/// Validates a quantity: non-negative, an integer for extended resources and process IDs, a multiple of the page size
-/// for huge pages.
-pub(crate) fn quantity(name: &str, raw: &Value, path: &Path<'_>, errors: &mut Errors) {
-    match Quantity::from_json(raw) {
-        Err(error) => errors.invalid(path, raw, error.to_string()),
-        Ok(quantity) if quantity.is_negative() => {
-            errors.invalid(path, quantity.to_string(), NOT_NEGATIVE)
-        }
-        Ok(quantity) if (is_extended(name) || name == PIDS) && !quantity.is_integer() => {
-            errors.invalid(path, quantity.to_string(), "must be an integer");
-        }
-        Ok(quantity) => {
-            let page = name.strip_prefix(HUGE_PAGES).map(Value::from);
-            let page = page.and_then(|size| Quantity::from_json(&size).ok());
-            if page.is_some_and(|page| page.value() > 0 && quantity.value() % page.value() != 0) {
-                let detail = format!("{quantity} is not positive integer multiple of {name}");
-                errors.invalid(path, quantity.to_string(), detail);
-            }
-        }
+/// Validates a quantity that a pod asks for. An amount of huge pages must be a multiple of the page size.
+fn quantity(name: &str, raw: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let quantity = match Quantity::from_json(raw) {
+        Ok(quantity) => quantity,
+        Err(error) => return errors.invalid(path, raw, error.to_string()),
+    };
+    validate_quantity(name, quantity, path, errors);
+    let page = name.strip_prefix(HUGE_PAGES).map(Value::from);
+    let page = page.and_then(|size| Quantity::from_json(&size).ok());
+    if page.is_some_and(|page| page.value() > 0 && quantity.value() % page.value() != 0) {
+        let detail = format!("{quantity} is not positive integer multiple of {name}");
+        errors.invalid(path, quantity.to_string(), detail);
     }
 }
 
