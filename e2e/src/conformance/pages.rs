@@ -13,7 +13,7 @@ use super::record::{Record, Row, is_conformance};
 const CONFORMANCE_PAGE: &str = "docs/record/conformance.md";
 const CONFORMANCE_INTRODUCTION: &str = "# Conformance
 
-Made by `make conformance`, from what upstream's own suite (e2e.test of Kubernetes v1.37.2, unmodified) said when it ran against a lab.
+Made by `make conformance`, from what upstream's own suite (e2e.test of Kubernetes v1.38.0, unmodified) said when it ran against a lab.
 Its clients speak protobuf, or JSON with `CONTENT=json`. Each row shows the newest run of that test with either; \"not yet\" has not run.
 `FOCUS=` runs some, and changes only their rows. The suite's other tests have [their own page](upstream-tests.md).
 
@@ -22,7 +22,8 @@ Its clients speak protobuf, or JSON with `CONTENT=json`. Each row shows the newe
 const OTHERS_PAGE: &str = "docs/record/upstream-tests.md";
 const OTHERS_INTRODUCTION: &str = "# Upstream's tests beyond conformance
 
-Made by `make conformance LABELS='!Conformance'`, from what e2e.test of Kubernetes v1.37.2 said when it ran against a lab, in protobuf.
+Made by `make conformance LABELS='!Conformance'`, from what upstream's e2e.test said when it ran against a lab, in protobuf.
+The names are those of Kubernetes v1.38.0. A result from before commit 9ea23220 is that of the same test in v1.37.2.
 The page has the newest run of each test. `e2e/conformance/results.tsv` has every name, with its time and commit.
 [testing.md](../testing.md#upstreams-suite) says how to run them, and what the lab stands in for.
 
