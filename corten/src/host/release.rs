@@ -220,6 +220,25 @@ mod tests {
     }
 
     #[test]
+    fn kubectl_outlasts_the_removal_of_the_release_whose_package_provided_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let packaged = add(&layout, "0.2.0");
+        add(&layout, "0.3.0");
+        let alternatives = dir.path().join("etc/alternatives");
+        std::fs::create_dir_all(&alternatives).unwrap();
+        for name in ["corten", "corten-kubectl"] {
+            let launcher = layout.release_dir("0.2.0").join("bin/corten");
+            symlink(launcher, alternatives.join(name)).unwrap();
+        }
+        remove(&layout, packaged).unwrap();
+        let kubectl = layout.command_link().with_file_name("kubectl");
+        assert!(std::fs::read_to_string(kubectl).unwrap().ends_with("0.3.0"));
+    }
+
+    #[test]
     fn a_version_is_three_numbers_and_never_a_path() {
         for text in ["", "1.2", "1.2.3.4", "../../tmp", "1.2.3/..", "run"] {
             assert!(text.parse::<Version>().is_err(), "{text}");

@@ -87,12 +87,30 @@ pub(super) fn owns_command(layout: &Layout) -> bool {
 
 /// Points the link for the `corten` command to the executable of the release `version`.
 pub(super) fn move_command(layout: &Layout, version: &str) -> Result<()> {
+    link_packaged_commands(layout)?;
     let link = layout.command_link();
     let launcher = layout.release_dir(version).join("bin/corten");
     if fs::read_link(&link).is_ok_and(|old| old == launcher) {
         return Ok(());
     }
     replace_link(&link, &launcher)
+}
+
+/// Gives the other commands that a package provides the links that `install.sh` makes for an archive. The package's own
+/// links stay with the packaged release, and lead nowhere once that is removed.
+fn link_packaged_commands(layout: &Layout) -> Result<()> {
+    let cortenctl = layout.link(Unit::Host).join("bin/cortenctl");
+    for (command, alternative, target) in [
+        ("kubectl", "corten-kubectl", Path::new("corten")),
+        ("cortenctl", "cortenctl", cortenctl.as_path()),
+    ] {
+        let alternative = layout.root.join("etc/alternatives").join(alternative);
+        let link = layout.command_link().with_file_name(command);
+        if alternative.is_symlink() && link.symlink_metadata().is_err() {
+            replace_link(&link, target)?;
+        }
+    }
+    Ok(())
 }
 
 fn replace_link(link: &Path, target: &Path) -> Result<()> {
