@@ -197,7 +197,7 @@ async fn catch_up(context: Context) {
     if installation.host.manager == Manager::Systemd
         && !installation.host.has_kubelet
         && Systemd::is_outdated()
-        && let Err(error) = Systemd::install(&installation.layout, &installation.all_units()).await
+        && let Err(error) = Systemd::install(installation).await
     {
         tracing::warn!("cannot bring the systemd units up to date: {error:#}");
     }

@@ -211,7 +211,7 @@ async fn install_units(installation: &Installation) -> Result<()> {
         installed::activate(layout, unit, &version)?;
     }
     match installation.host.manager {
-        Manager::Systemd => Systemd::install(layout, &units).await,
+        Manager::Systemd => Systemd::install(installation).await,
         Manager::Children => Ok(()),
     }
 }

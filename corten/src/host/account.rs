@@ -49,6 +49,13 @@ impl Account {
         format!("corten-{}", self.role.name())
     }
 
+    /// The directories in which the role creates files. Empty if its settings are invalid, which the role reports itself.
+    pub(crate) fn written_directories(self, installation: &Installation) -> Vec<PathBuf> {
+        let text = super::render::render(installation, self.role).unwrap_or_default();
+        let settings: toml::Table = text.parse().unwrap_or_default();
+        Needs::of(installation, self.role, &settings).directories()
+    }
+
     /// Gives the user the files that the role's `settings` name, and checks that it can use them.
     fn prepare(self, installation: &Installation, settings: &str) -> Result<()> {
         if let Ok(Some(other)) = User::from_uid(Uid::from_raw(self.id)) {

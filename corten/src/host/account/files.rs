@@ -119,9 +119,8 @@ impl Needs {
         Ok(())
     }
 
-    /// Checks that the calling thread may use all the paths.
-    pub(super) fn check(&self) -> Result<()> {
-        let in_directory = Access::WRITE_OK | Access::EXEC_OK;
+    /// The directories in which the role creates files.
+    pub(super) fn directories(&self) -> Vec<PathBuf> {
         let of_replaced = self.replaced.as_ref().and_then(|path| {
             let target = path.canonicalize().ok()?;
             target.parent().map(Path::to_owned)
@@ -131,12 +130,21 @@ impl Needs {
             .iter()
             .chain(&of_replaced)
             .chain(&self.written_dirs);
+        directories.cloned().collect()
+    }
+
+    /// Checks that the calling thread may use all the paths.
+    pub(super) fn check(&self) -> Result<()> {
+        let in_directory = Access::WRITE_OK | Access::EXEC_OK;
+        let directories = self.directories();
         let read = self.read.iter().map(|path| (path, Access::READ_OK, "read"));
         let written = self
             .written
             .iter()
             .map(|path| (path, Access::WRITE_OK, "write to"));
-        let directories = directories.map(|path| (path, in_directory, "write to"));
+        let directories = directories
+            .iter()
+            .map(|path| (path, in_directory, "write to"));
         for (path, access, verb) in read.chain(written).chain(directories) {
             // A path that is missing, or fails in another way, would do the same for root.
             if rustix::fs::access(path, access) == Err(Errno::ACCESS) {

@@ -11,6 +11,7 @@ use corten_base::pki::write_public;
 use super::{RESTART_DELAY, STOP_TIMEOUT, Unit, Units};
 use crate::cluster::roles::Role;
 use crate::host::account::Account;
+use crate::host::config::Installation;
 use crate::host::layout::Layout;
 use crate::host::remove_path;
 
@@ -47,6 +48,8 @@ SystemCallArchitectures=native
 SystemCallErrorNumber=EPERM
 SystemCallFilter=@system-service
 ";
+/// The directories that `ProtectSystem=full` makes read-only.
+const PROTECTED: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
 
 /// Starts and stops the units of a host as systemd services.
 pub(crate) struct Systemd;
@@ -58,9 +61,12 @@ impl Systemd {
     }
 
     /// Writes and enables the services; starts no role.
-    pub(crate) async fn install(layout: &Layout, units: &[Unit]) -> Result<()> {
+    pub(crate) async fn install(installation: &Installation) -> Result<()> {
+        let layout = &installation.layout;
+        let all_units = installation.all_units();
+        let units = all_units.as_slice();
         for &unit in units {
-            write_public(&path(unit), &unit_file(layout, unit))?;
+            write_public(&path(unit), &unit_file(installation, unit))?;
         }
         if let Err(error) = name_users(units).await {
             tracing::warn!("the users of the roles have only numbers: {error:#}");
@@ -173,7 +179,26 @@ fn path(unit: Unit) -> PathBuf {
     Path::new(DIRECTORY).join(service(unit))
 }
 
-fn unit_file(layout: &Layout, unit: Unit) -> String {
+/// The lines that confine the service of `unit`. Directories to which its settings already write stay writable: an upgrade
+/// would otherwise break the role, and so would the rollback, because release 0.2 leaves the service as it finds it.
+fn sandbox(installation: &Installation, unit: Unit) -> String {
+    let Some(account) = account(unit) else {
+        return String::new();
+    };
+    let mut text = SANDBOX.to_owned();
+    for directory in account.written_directories(installation) {
+        let is_protected = PROTECTED.iter().any(|top| directory.starts_with(top));
+        if is_protected && !directory.starts_with(installation.layout.config_dir()) {
+            // With the minus sign, systemd accepts that the directory is missing.
+            let path = format!("-{}", directory.display()).replace('%', "%%");
+            text.push_str(&format!("ReadWritePaths={path:?}\n"));
+        }
+    }
+    text
+}
+
+fn unit_file(installation: &Installation, unit: Unit) -> String {
+    let layout = &installation.layout;
     // The order of the services matters at shutdown: the API's clients must release their leases while the API server
     // and the store still run.
     let after = match unit {
@@ -227,7 +252,7 @@ OOMPolicy=continue
 WantedBy=multi-user.target
 ",
         name = unit.name(),
-        sandbox = account(unit).map_or("", |_| SANDBOX),
+        sandbox = sandbox(installation, unit),
         data = layout.data_dir().join("store").display(),
         launcher = layout.launcher(unit).display(),
         arguments = unit.arguments().join(" "),
@@ -270,4 +295,20 @@ async fn systemctl(arguments: &[&str], units: &[Unit]) -> Result<String> {
         .args(units.iter().copied().map(service));
     let output = corten_base::command::run_within(command, "", SYSTEMCTL_TIMEOUT).await;
     output.with_context(|| format!("systemctl {}", arguments.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sandbox_leaves_a_role_the_directory_that_its_settings_write_to() {
+        let root = tempfile::tempdir().unwrap();
+        let installation = Installation::example(root.path());
+        let overrides = installation.layout.role_overrides(Role::Store);
+        write_public(&overrides, "data-dir = '/usr/local/store'").unwrap();
+        let line = "ReadWritePaths=\"-/usr/local/store\"\n";
+        assert!(unit_file(&installation, Role::Store.into()).contains(line));
+        assert_eq!(sandbox(&installation, Role::Apiserver.into()), SANDBOX);
+    }
 }
