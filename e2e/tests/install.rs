@@ -338,6 +338,14 @@ fn signal(cluster: &Cluster, name: &str, pid: i32) -> Result<()> {
         .map(drop)
 }
 
+/// Replaces the content of an existing file. With `fs.protected_regular=2`, even root cannot use `fs::write` on the API
+/// server's `encryption.key`, because that opens it with `O_CREAT` in a sticky directory.
+fn overwrite(path: &std::path::Path, bytes: &[u8]) -> Result<()> {
+    let mut options = std::fs::File::options();
+    let mut file = options.write(true).truncate(true).open(path)?;
+    Ok(std::io::Write::write_all(&mut file, bytes)?)
+}
+
 /// Runs kubectl and retries until it succeeds, because the API's virtual IP may be moving to another server.
 fn kubectl(cluster: &Cluster, line: &str) -> Result<String> {
     let args: Vec<&str> = ["--request-timeout=10s"]

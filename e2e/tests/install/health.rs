@@ -10,6 +10,8 @@ use corten_e2e::cluster::{binary, step};
 use corten_e2e::wait::{eventually, has};
 use serde_json::{Value, json};
 
+use super::overwrite;
+
 #[test]
 fn the_commands_serve_scripts_and_outlast_unreadable_settings() {
     let cluster = Cluster::install("scripts", 1, 0, &[]).expect("a cluster");
@@ -81,13 +83,13 @@ fn missing_key(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["create", "secret", "generic", "kept", "--from-literal=a=b"])?;
     let file = cluster.layout("h1")?.pki_dir().join("encryption.key");
     let key = fs::read(&file)?;
-    fs::write(&file, format!("{}=", "A".repeat(43)))?;
+    overwrite(&file, format!("{}=", "A".repeat(43)).as_bytes())?;
     cluster.corten("h1", &["host", "restart", "apiserver"])?;
     let cause = ["a key that this server does not have", "missing-key.md"];
     eventually("the cause", || {
         has(&cluster.corten_fails("h1", &["host", "status"])?, &cause)
     })?;
-    fs::write(&file, key)?;
+    overwrite(&file, &key)?;
     cluster
         .corten("h1", &["host", "status", "--wait"])
         .map(drop)

@@ -220,13 +220,14 @@ fn a_lost_encryption_key_is_named(cluster: &Cluster) -> Result<String> {
 
     let key_file = layout.pki_dir().join("encryption.key");
     let all_keys = std::fs::read(&key_file)?;
-    std::fs::copy(Path::new(&saved).join("encryption.key"), &key_file)?;
+    let old_keys = std::fs::read(Path::new(&saved).join("encryption.key"))?;
+    super::overwrite(&key_file, &old_keys)?;
     refused(cluster.corten("h1", &["backup", "verify"]), needed)?;
     refused(
         cluster.corten("h1", &["encryption", "status"]),
         &format!("lacks the key {id}"),
     )?;
-    std::fs::write(&key_file, all_keys)?;
+    super::overwrite(&key_file, &all_keys)?;
     let verified = cluster.corten("h1", &["backup", "verify"])?;
     ensure!(
         verified.contains(id) && verified.contains("not encrypted"),
