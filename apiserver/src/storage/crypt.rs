@@ -161,7 +161,7 @@ impl Crypt {
     /// object look deleted.
     pub(super) async fn prepare(&self, value: &[u8]) -> Result<(), CryptError> {
         match (&self.kms, split(value).0) {
-            (Some(kms), Provider::Kms(wrapped)) => Box::pin(kms.unwrap_seed(wrapped)).await,
+            (Some(kms), Provider::Kms(wrapped)) => Box::pin(kms.learn_seed(wrapped)).await,
             (None, Provider::Kms(_)) => Err(CryptError::NoKey),
             (_, Provider::RootKey(id))
                 if !self.root_keys.as_ref().is_some_and(|keys| keys.has(id)) =>

@@ -1,6 +1,9 @@
 //! The client of a KMS v2 plugin, for encryption at rest. The plugin wraps (encrypts) one seed for each server start
 //! and key ID. Once that seed is unwrapped, no read or write waits for the plugin.
 //!
+//! A server writes with its own seed only until it has read a value with another seed of the same key ID. The other
+//! servers have unwrapped that seed already, so they can read its writes while the KMS is down.
+//!
 //! Invariant: a seed encrypts nothing until the plugin has shown that it can unwrap it again.
 
 use std::collections::HashMap;
@@ -30,8 +33,10 @@ const WRAPPED_BYTES_MAX: usize = 48 << 10;
 /// derived. It is stored only in wrapped form, which means encrypted by the plugin, as a `DecryptRequest` in base64.
 pub struct Kms {
     client: KeyManagementServiceClient<Channel>,
-    /// The wrapped form of the seed that encrypts new values. Empty until the KMS plugin has answered.
+    /// The wrapped form of this server's own seed for the KMS's current key. Empty until the KMS plugin has answered.
     current: RwLock<String>,
+    /// For each key ID, the wrapped form of the first seed that a stored value had and that was not this server's own.
+    shared: RwLock<HashMap<String, String>>,
     /// The unwrapped seeds, keyed by their wrapped form. The map grows by one entry for each API server start or change
     /// of the KMS key.
     seeds: RwLock<HashMap<String, KeyBytes>>,
@@ -50,6 +55,7 @@ impl Kms {
         Ok(Self {
             client,
             current: RwLock::default(),
+            shared: RwLock::default(),
             seeds: RwLock::default(),
         })
     }
@@ -99,8 +105,11 @@ impl Kms {
         !self.current.read().is_empty()
     }
 
+    /// The seed that encrypts new values, after its wrapped form.
     pub(super) fn current(&self) -> Result<(String, KeyBytes), CryptError> {
-        let wrapped = self.current.read().clone();
+        let own = self.current.read().clone();
+        let shared = self.shared.read().get(&key_id(&own)).cloned();
+        let wrapped = shared.unwrap_or(own);
         let seed = self
             .seed(&wrapped)
             .ok_or_else(|| unavailable("it has not answered yet"))?;
@@ -111,9 +120,24 @@ impl Kms {
         self.seeds.read().get(wrapped).copied()
     }
 
+    /// Makes the seed of a stored value known, and remembers it for new values if it is the first of its key ID.
+    pub(super) async fn learn_seed(&self, wrapped: &str) -> Result<(), CryptError> {
+        if self.seed(wrapped).is_some() {
+            return Ok(());
+        }
+        self.unwrap_seed(wrapped).await?;
+        let id = key_id(wrapped);
+        // A malformed seed has no key ID, and was not unwrapped.
+        if !id.is_empty() {
+            let mut shared = self.shared.write();
+            shared.entry(id).or_insert_with(|| wrapped.to_owned());
+        }
+        Ok(())
+    }
+
     /// Has the KMS plugin decrypt a wrapped seed and caches the result, unless the seed is known already. Any failure
     /// of the plugin is an error, because skipping the value would make a Secret look deleted during an outage.
-    pub(super) async fn unwrap_seed(&self, wrapped: &str) -> Result<(), CryptError> {
+    async fn unwrap_seed(&self, wrapped: &str) -> Result<(), CryptError> {
         if self.seed(wrapped).is_some() {
             return Ok(());
         }

@@ -146,6 +146,25 @@ async fn servers_share_secrets_through_a_kms_and_outlast_its_outage() {
     assert_readable_and_encrypted(&first, &store, 2).await;
 }
 
+/// The watch cache has one watch for all resources, so a single Secret with an unknown seed would stop all of it.
+#[tokio::test]
+async fn the_first_secret_of_a_restarted_server_is_readable_while_the_kms_is_down() {
+    let store = corten_store_services::memory::channel();
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("kms.sock");
+    let key = Plugin::start(&socket);
+    let settings = |config: &mut Config| {
+        config.security.encryption_kms_endpoint = Some(format!("unix://{}", socket.display()))
+    };
+    let first = server(&store, settings).await;
+    create_secret(&first, "a").await;
+    let restarted = server(&store, settings).await;
+
+    key.store(DOWN, Ordering::SeqCst);
+    create_secret(&restarted, "b").await;
+    assert_readable_and_encrypted(&first, &store, 2).await;
+}
+
 #[tokio::test]
 async fn a_rotation_takes_many_secrets_in_parts_and_counts_each_once() {
     const COUNT: usize = 2100;
