@@ -16,6 +16,7 @@ const CONFORMANCE_INTRODUCTION: &str = "# Conformance
 Made by `make conformance`, from what upstream's own suite (e2e.test of Kubernetes v1.38.0, unmodified) said when it ran against a lab.
 Its clients speak protobuf, or JSON with `CONTENT=json`. Each row shows the newest run of that test with either; \"not yet\" has not run.
 `FOCUS=` runs some, and changes only their rows. The suite's other tests have [their own page](upstream-tests.md).
+A result from before commit 9ea23220 is that of the same test in v1.37.2.
 
 ";
 
