@@ -93,7 +93,7 @@ impl Guest {
         let arguments = format!(
             "-machine q35 -accel tcg -cpu Nehalem -smp {cpus} -m 2G -display none -nodefaults -no-reboot \
              -uuid 7e570000-0000-4000-8000-0000000008{index:02x} -serial file:console.log -device virtio-rng-pci \
-             -drive file=disk,if=virtio,cache=unsafe -drive file=lab-disk,format=raw,if=virtio,readonly=on \
+             -drive id=system,file=disk,if=virtio,cache=unsafe -drive file=lab-disk,format=raw,if=virtio,readonly=on \
              -netdev user,id=way-in,restrict=on,ipv6=off,hostfwd=tcp:127.0.0.1:22-:22 \
              -device virtio-net-pci,romfile=,netdev=way-in,mac=02:00:00:00:07:{index:02x} \
              -netdev tap,id=lab,ifname=tap0,script=no,downscript=no \
