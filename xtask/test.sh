@@ -29,6 +29,7 @@ install_for() {
     local tools=xtask/setup/tools.sh
     case "$1" in
         *helm_3*) $tools helm-3 ;;
+        *" chart::upstream::"*) $tools etcd-3.6 kubernetes-server kubelet kube-proxy coredns ;;
         *" clients::kubectl_"*) $tools kubectl-1.{36,37} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" websockets::"*) $tools kubelet kube-apiserver ;;

@@ -88,7 +88,7 @@ fn logs_exec_webhooks_and_aggregated_apis_reach_a_node_that_takes_no_connections
     });
 }
 
-fn lifecycle(release: &Release) -> Result<()> {
+pub(super) fn lifecycle(release: &Release) -> Result<()> {
     release.management("label namespace team pod-security.kubernetes.io/enforce=restricted")?;
     release.install("")?;
     release.join_and_deploy()?;
