@@ -9,14 +9,14 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use corten::cluster::roles::Role;
 use corten::dev::lab::Shape;
-use corten_e2e::cluster::Cluster;
+use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::web;
-use corten_e2e::wait::{has, until};
+use corten_e2e::wait::{eventually, has, until};
 use corten_proto::plugins::pod_resources::GetRequest;
 use corten_proto::plugins::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
 use serde_json::{Value, json};
 
-use self::driver::Driver;
+use self::driver::{Driver, HealthVersion};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LARGE: &str = "device.capacity[device.driver].memory.isGreaterThan(quantity('2Gi'))";
@@ -42,7 +42,7 @@ fn claimed_devices_reach_their_containers_and_are_released() -> Result<()> {
         .layout("h1")?
         .data_dir()
         .join("node/kubelet/plugins_registry/widgets.sock");
-    let (driver, _server) = Driver::serve(&socket, &cdi)?;
+    let (driver, server) = Driver::serve(&socket, &cdi, HealthVersion::V1)?;
     until("the driver is registered", TIMEOUT, || {
         driver.registered.get().ok_or_else(String::new)
     })?;
@@ -55,6 +55,11 @@ fn claimed_devices_reach_their_containers_and_are_released() -> Result<()> {
     a_shared_claim_stays_prepared_until_its_last_pod_is_gone(cluster, &driver)?;
     a_completed_pod_gives_up_its_generated_claim(cluster, &driver)?;
     a_claim_left_on_another_node_is_allocated_again(cluster)?;
+    a_health_report_shows_until_it_times_out(cluster, &driver)?;
+
+    step("the driver is replaced by one that serves only v1alpha1 of the health service");
+    drop(server);
+    let (driver, _server) = Driver::serve(&socket, &cdi, HealthVersion::V1alpha1)?;
     a_health_report_shows_until_it_times_out(cluster, &driver)?;
     extended_resources_share_a_device_until_it_is_tainted(cluster)?;
     bad_claims_are_refused(cluster)?;
@@ -193,7 +198,9 @@ fn a_claim_left_on_another_node_is_allocated_again(cluster: &Cluster) -> Result<
 fn a_health_report_shows_until_it_times_out(cluster: &Cluster, driver: &Driver) -> Result<()> {
     let line = "get pod moved -o jsonpath={..allocatedResourcesStatus}";
     shows(cluster, line, "claim:widget")?;
-    driver.report_unhealthy("hot", 600)?;
+    eventually("the agent takes a report", || {
+        driver.report_unhealthy("hot", 600)
+    })?;
     shows(cluster, line, r#""Unhealthy","message":"hot""#)?;
     driver.report_unhealthy("hot", 1)?;
     shows(cluster, line, "Unknown")

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_node_agent::plugins;
 use corten_proto::plugins::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
-use corten_proto::plugins::dra_health::v1_server::{DraResourceHealth, DraResourceHealthServer};
+use corten_proto::plugins::dra_health::{dra_resource_health_server as v1alpha1, v1_server as v1};
 use corten_proto::plugins::registration::registration_server::{Registration, RegistrationServer};
 use corten_proto::plugins::{dra, dra_health, registration};
 use serde_json::json;
@@ -20,9 +20,18 @@ pub(crate) const NAME: &str = "widgets.example.com";
 const CDI_KIND: &str = "example.com/widget";
 
 type Reply<T> = Result<Response<T>, Status>;
+type Reports = ReceiverStream<tonic::Result<dra_health::Reports>>;
+
+/// The only version of the service `DRAResourceHealth` that a driver serves.
+#[derive(Clone, Copy)]
+pub(crate) enum HealthVersion {
+    V1,
+    V1alpha1,
+}
 
 pub(crate) struct Driver {
     cdi_dir: PathBuf,
+    health_version: HealthVersion,
     calls: Mutex<Vec<String>>,
     /// The sender for the most recently opened stream of device health reports.
     health: Mutex<Option<mpsc::Sender<tonic::Result<dra_health::Reports>>>>,
@@ -32,10 +41,15 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Starts the test's DRA driver on `socket`. The driver serves until the returned runtime is dropped.
-    pub(crate) fn serve(socket: &Path, cdi_dir: &Path) -> Result<(Arc<Driver>, Runtime)> {
+    pub(crate) fn serve(
+        socket: &Path,
+        cdi_dir: &Path,
+        health_version: HealthVersion,
+    ) -> Result<(Arc<Driver>, Runtime)> {
         std::fs::create_dir_all(cdi_dir)?;
         let driver = Arc::new(Driver {
             cdi_dir: cdi_dir.to_owned(),
+            health_version,
             calls: Mutex::default(),
             health: Mutex::default(),
             registered: OnceLock::new(),
@@ -44,8 +58,15 @@ impl Driver {
         let _entered = runtime.enter();
         let server = tonic::transport::Server::builder()
             .add_service(DraPluginServer::from_arc(driver.clone()))
-            .add_service(DraResourceHealthServer::from_arc(driver.clone()))
             .add_service(RegistrationServer::from_arc(driver.clone()));
+        let server = match health_version {
+            HealthVersion::V1 => {
+                server.add_service(v1::DraResourceHealthServer::from_arc(driver.clone()))
+            }
+            HealthVersion::V1alpha1 => {
+                server.add_service(v1alpha1::DraResourceHealthServer::from_arc(driver.clone()))
+            }
+        };
         spawn(
             "driver",
             TaskKind::Background,
@@ -76,6 +97,12 @@ impl Driver {
             .try_send(Ok(dra_health::Reports { devices }))?)
     }
 
+    fn open_health_stream(&self) -> Response<Reports> {
+        let (sender, reports) = mpsc::channel(4);
+        *self.health.lock().expect("no holder panics") = Some(sender);
+        Response::new(ReceiverStream::new(reports))
+    }
+
     /// Records a call of the driver for `claim`, and returns the path of the claim's CDI spec file.
     fn record(&self, verb: &str, claim: &dra::Claim) -> PathBuf {
         self.calls
@@ -92,11 +119,15 @@ impl Registration for Driver {
         &self,
         _: Request<registration::InfoRequest>,
     ) -> Reply<registration::PluginInfo> {
+        let health = match self.health_version {
+            HealthVersion::V1 => "v1.DRAResourceHealth",
+            HealthVersion::V1alpha1 => "v1alpha1.DRAResourceHealth",
+        };
         Ok(Response::new(registration::PluginInfo {
             r#type: "DRAPlugin".into(),
             name: NAME.into(),
             endpoint: String::new(),
-            supported_versions: vec!["v1.DRAPlugin".into(), "v1.DRAResourceHealth".into()],
+            supported_versions: vec!["v1.DRAPlugin".into(), health.into()],
         }))
     }
 
@@ -152,15 +183,19 @@ impl DraPlugin for Driver {
 }
 
 #[tonic::async_trait]
-impl DraResourceHealth for Driver {
-    type NodeWatchResourcesStream = ReceiverStream<tonic::Result<dra_health::Reports>>;
+impl v1::DraResourceHealth for Driver {
+    type NodeWatchResourcesStream = Reports;
 
-    async fn node_watch_resources(
-        &self,
-        _: Request<dra_health::WatchRequest>,
-    ) -> Reply<Self::NodeWatchResourcesStream> {
-        let (sender, reports) = mpsc::channel(4);
-        *self.health.lock().expect("no holder panics") = Some(sender);
-        Ok(Response::new(ReceiverStream::new(reports)))
+    async fn node_watch_resources(&self, _: Request<dra_health::WatchRequest>) -> Reply<Reports> {
+        Ok(self.open_health_stream())
+    }
+}
+
+#[tonic::async_trait]
+impl v1alpha1::DraResourceHealth for Driver {
+    type NodeWatchResourcesStream = Reports;
+
+    async fn node_watch_resources(&self, _: Request<dra_health::WatchRequest>) -> Reply<Reports> {
+        Ok(self.open_health_stream())
     }
 }
