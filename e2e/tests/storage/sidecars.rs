@@ -97,7 +97,9 @@ fn sidecars(cluster: &Cluster) -> Result<()> {
         )?);
     }
     let logs = || running.iter().map(Background::said).collect::<String>();
-    move_a_volume(cluster).map_err(|error| error.context(logs()))?;
+    move_a_volume(cluster)
+        .and_then(|()| fail_over_with_a_volume(cluster))
+        .map_err(|error| error.context(logs()))?;
     ensure!(sh(&format!("ls {}", pool.display()))?.is_empty());
     Ok(())
 }
@@ -129,8 +131,74 @@ fn move_a_volume(cluster: &Cluster) -> Result<()> {
         "jsonpath={.status.capacity.storage}=40Mi",
         "pvc/data",
     )?;
-    delete(cluster, "pod/second pvc/data")?;
+    delete(cluster, "pod/second")
+}
+
+/// Moves a fenced pod off a node that is cut off. The pod uses the claim `data`, and writes its node's name to it.
+fn fail_over_with_a_volume(cluster: &Cluster) -> Result<()> {
+    step("h2 is cut off with a fenced pod, whose replacement waits until the volume is detached");
+    create(cluster, &[&fenced_writer()])?;
+    wait_for(cluster, "create", "pod/db-0")?;
+    let writers = |expected| prints(cluster, "db-0", "echo [$(uniq /0/writers)]", expected);
+    writers("[h2]")?;
+    // The finalizer stands for a driver that takes long to detach.
+    let attachment = kubectl(cluster, "get volumeattachments -o name")?;
+    let set_finalizers = |finalizers: Value| {
+        let patch = json!({"metadata": {"finalizers": finalizers}});
+        let line = format!("patch {} --type=merge -p {patch}", attachment.trim());
+        kubectl(cluster, &line)
+    };
+    set_finalizers(json!(["example.com/slow"]))?;
+    cluster.lab().cut("h2")?;
+    event(cluster, "db-0", "Fenced")?;
+    event(cluster, "db-0", "it is still attached to node h2")?;
+    let deleted = "jsonpath={.metadata.deletionTimestamp}";
+    wait_for(cluster, deleted, attachment.trim())?;
+    ensure!(cluster.field("pod", "db-0", "/status/phase")? == "Pending");
+    set_finalizers(Value::Null)?;
+    writers("[h2 h1]")?;
+
+    step("h2 returns and gives up its mounts, and can then take the volume again");
+    ensure!(
+        !cluster
+            .field("node", "h2", "/status/volumesInUse")?
+            .is_empty()
+    );
+    cluster.lab().heal("h2")?;
+    let mounts_of_h2 = kubelet_dir(cluster, "h2")?.display().to_string();
+    eventually("h2 has no taint and no volume", || {
+        let node = cluster.get("node", "h2")?;
+        let mounts = std::fs::read_to_string("/proc/self/mounts")?;
+        let is_volume = |line: &str| line.starts_with("/dev/loop") && line.contains(&mounts_of_h2);
+        Ok(node["spec"]["taints"][0].is_null()
+            && node["status"]["volumesInUse"][0].is_null()
+            && !mounts.lines().any(is_volume))
+    })?;
+    writers("[h2 h1]")?;
+    delete(cluster, "pod/db-0")?;
+    wait_for(cluster, "create", "pod/db-0")?;
+    writers("[h2 h1 h2]")?;
+    delete(cluster, "statefulset/db pvc/data")?;
     eventually("volume and attachment are deleted", || {
         Ok(cluster.list("pv,volumeattachments", "")?.is_empty())
     })
+}
+
+/// The StatefulSet `db` with one fenced pod that prefers `h2`, and appends its node's name to a file on the claim `data`.
+fn fenced_writer() -> Value {
+    let mut spec = pod("db", &[uses("data")])["spec"].take();
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["h2"]}]});
+    let script = "trap exit TERM; while :; do echo $NODE >> /0/writers; sleep 0.1; done";
+    spec["nodeSelector"] = Value::Null;
+    spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
+        json!([{"weight": 100, "preference": term}]);
+    spec["containers"][0]["command"] = json!(["sh", "-c", script]);
+    spec["containers"][0]["env"] =
+        json!([{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]);
+    let metadata =
+        json!({"labels": {"app": "db"}, "annotations": {"corten.dev/failover": "fenced"}});
+    json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": {
+        "selector": {"matchLabels": {"app": "db"}},
+        "template": {"metadata": metadata, "spec": spec},
+    }})
 }
