@@ -65,6 +65,7 @@ install_for() {
         *" wireguard::"* | *::encryption::tests::device::*) xtask/setup/guest.sh; xtask/setup/packages.sh capture ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
         *" ingress::tests::peers::"*) xtask/setup/packages.sh network; $tools oauth2-proxy ;;
+        *" ingress::traefik::"*) $tools traefik ;;
         *" gateway::"*) $tools gateway-{conformance,echo} coredns ;;
         *" ecosystem::"*::*) xtask/setup/ecosystem.sh "$(cut -d: -f3 <<< "${1#* }")" ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;

@@ -6,6 +6,7 @@ mod gateway;
 mod grpc;
 mod lifecycle;
 mod settings;
+mod traefik;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -19,6 +20,8 @@ use corten_e2e::wait::until;
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(90);
+/// The time for the start of a pod whose image has another project's program, of over 100 MiB.
+const LARGE_IMAGE_LIMIT: Duration = Duration::from_secs(300);
 const HOST: &str = "shop.example.org";
 /// A web server script that answers each of its paths with `$NAME`. After SIGTERM it keeps serving until no request has
 /// come for 3 s.
@@ -73,11 +76,7 @@ fn serve(name: &str, network: Network) {
             cluster.run_on(network)
         })
         .expect("cluster");
-    let shop = Shop {
-        nodes: [0, 1].map(|index| cluster.lab().plan().hosts[index].ip),
-        cluster,
-        network,
-    };
+    let shop = Shop::on(cluster, network).expect("image");
     let scenarios: [fn(&Shop) -> Result<()>; 10] = [
         three_services_share_a_host,
         certificates_rotate_and_faults_are_events,
@@ -97,14 +96,6 @@ fn serve(name: &str, network: Network) {
 
 fn three_services_share_a_host(shop: &Shop) -> Result<()> {
     step("three Services under one host with TLS, on both nodes and in both IP families");
-    let files = [("bin/serve", SERVE), ("srv/cgi-bin/stream", STREAM)]
-        .map(|(path, text)| (path.to_owned(), text.to_owned()));
-    let recipe = Recipe {
-        files: files.into(),
-        command: vec!["/bin/serve".to_owned()],
-        ..Recipe::default()
-    };
-    shop.cluster.push(&recipe, "shop:1")?;
     let apps = [
         app("web", "h2", "IPv4"),
         app("cart", "h1", "IPv4"),
@@ -181,6 +172,31 @@ fn certificates_rotate_and_faults_are_events(shop: &Shop) -> Result<()> {
 }
 
 impl Shop {
+    /// Pushes the image of the shop's web servers to a cluster with two nodes.
+    fn on(cluster: Cluster, network: Network) -> Result<Self> {
+        let files = [("bin/serve", SERVE), ("srv/cgi-bin/stream", STREAM)]
+            .map(|(path, text)| (path.to_owned(), text.to_owned()));
+        let recipe = Recipe {
+            files: files.into(),
+            command: vec!["/bin/serve".to_owned()],
+            ..Recipe::default()
+        };
+        cluster.push(&recipe, "shop:1")?;
+        Ok(Self {
+            nodes: [0, 1].map(|index| cluster.lab().plan().hosts[index].ip),
+            cluster,
+            network,
+        })
+    }
+
+    /// Starts a cluster of two IPv4 nodes, with the Service `web` and its pod on `h2`.
+    fn with_web(name: &str) -> Result<Self> {
+        let shop = Self::on(Cluster::start(name, 1, 2)?, Network::BuiltIn)?;
+        shop.cluster.apply(&app("web", "h2", "IPv4"))?;
+        shop.cluster.rolled_out("deployment/web", LIMIT)?;
+        Ok(shop)
+    }
+
     /// Runs kubectl with the arguments in `line`, which is split at spaces.
     fn kubectl(&self, line: &str) -> Result<String> {
         self.cluster.kubectl(&Vec::from_iter(line.split(' ')))
