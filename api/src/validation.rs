@@ -3,4 +3,4 @@
 pub mod addresses;
 pub(crate) mod declarative;
 pub mod names;
-pub(crate) mod resources;
+pub mod resources;

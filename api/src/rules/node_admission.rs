@@ -12,10 +12,11 @@ use super::devices::extended::is_claimed;
 use super::keys::LABEL_OS;
 use super::node_affinity::RequiredNodeAffinity;
 use super::pod::is_critical;
-use super::resources::{Field, desired, is_extended_resource, pod_request};
+use super::resources::{Field, desired, pod_request};
 use super::sysctls::{self, Allowed};
 use super::taint::is_tolerated;
 use super::{TaintEffect, host_port};
+use crate::validation::resources::is_extended_resource;
 
 /// The amount of each of a node's resources, by name, in base units: milli-CPU, bytes or counts.
 pub type Capacity = BTreeMap<String, i64>;

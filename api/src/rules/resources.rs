@@ -220,11 +220,6 @@ pub fn requests_differ(new: &PodSpec, old: &PodSpec) -> bool {
         || pairs.any(|(new, old)| differ(&new.resources, &old.resources))
 }
 
-/// Whether `name` is an extended resource, which operators or device plugins advertise, such as `example.com/dongle`.
-pub fn is_extended_resource(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
-}
-
 /// Totals the resources of a pod's containers. For each resource, the result is the larger of the sum over app
 /// containers and sidecars, and the peak while an init container runs. `of` returns the resources of one container.
 fn aggregate<'a, I>(spec: &'a PodSpec, of: impl Fn(&'a Container) -> I) -> Totals<'a>

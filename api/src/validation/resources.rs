@@ -1,12 +1,11 @@
 //! Validation of resource names, such as `cpu` or `example.com/dongle`, and of the quantities that go with them.
 //!
-//! Invariant: among the validators, this module alone says which names are standard, which of them quotas and containers
+//! Invariant: this module alone says which names are standard or extended, which of them quotas and containers
 //! may use, and which resources are counted in integers. Upstream has these lists in `pkg/apis/core/helper/helpers.go`.
 
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
 use crate::quantity::Quantity;
-use crate::rules::resources::is_extended_resource;
 use crate::validation::names;
 
 /// The prefix of the resource names for huge pages. The page size follows it, as in `hugepages-2Mi`.
@@ -84,6 +83,11 @@ pub(crate) fn is_standard_for_quotas(name: &str) -> bool {
         return COMPUTE.contains(&limited);
     }
     COUNTS.contains(&name) || is_standard_for_containers(name)
+}
+
+/// Whether `name` is an extended resource, which operators or device plugins advertise, such as `example.com/dongle`.
+pub fn is_extended_resource(name: &str) -> bool {
+    !is_native(name) && !name.starts_with("requests.")
 }
 
 /// Whether Kubernetes owns the resource name `name`: it has no domain, or one that ends in `kubernetes.io`.

@@ -12,7 +12,7 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::container::{ContainerKind, containers};
 use corten_api::rules::devices::extended::is_claimed;
 use corten_api::rules::quantity;
-use corten_api::rules::resources::is_extended_resource;
+use corten_api::validation::resources::is_extended_resource;
 use corten_proto::plugins::device::{
     AllocateRequest, DeviceIds, PreStartContainerRequest, PreferredAllocationRequest,
     preferred_allocation_request,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use corten_api::names::qualified_name;
 use corten_api::rules::quantity;
-use corten_api::rules::resources::is_extended_resource;
+use corten_api::validation::resources::is_extended_resource;
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_proto::plugins::device::device_plugin_client::DevicePluginClient;
 use corten_proto::plugins::device::registration_server::{Registration, RegistrationServer};

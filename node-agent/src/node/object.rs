@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use corten_api::messages::node::DiskState;
 use corten_api::rules::node_admission::Capacity;
-use corten_api::rules::resources::is_extended_resource;
 use corten_api::rules::{ConditionStatus, conditions, node_features};
+use corten_api::validation::resources::is_extended_resource;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeCondition, NodeDaemonEndpoints, NodeFeatures,

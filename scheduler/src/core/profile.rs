@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_ZONE};
 use corten_api::rules::node_affinity::NodeTerm;
-use corten_api::rules::resources::is_extended_resource;
+use corten_api::validation::resources::is_extended_resource;
 
 use super::hashed::Hashed;
 use super::pod::{PodInfo, StaticSpec};

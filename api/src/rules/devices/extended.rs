@@ -12,8 +12,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::resource::v1::DeviceClass;
 
 use crate::rules::pod::is_sidecar;
-use crate::rules::resources::is_extended_resource;
 use crate::rules::{MetaExt, quantity};
+use crate::validation::resources::is_extended_resource;
 
 /// The prefix of the implicit extended resource that every DeviceClass serves. The resource's name is this prefix
 /// followed by the name of the class.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::meta::NAMESPACE_NODE_LEASE;
-use corten_api::rules::resources::is_extended_resource;
 use corten_api::rules::{MetaExt, conditions};
+use corten_api::validation::resources::is_extended_resource;
 use corten_client::cache::Cache;
 use corten_client::options::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
