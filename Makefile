@@ -74,7 +74,7 @@ test-long: root setup-test ## All tests that the three stages leave out: over tw
 e2e: export CORTEN_ORACLE_SEED = $(SEED)
 e2e: export CORTEN_ORACLE_COUNT = $(COUNT)
 e2e: root setup-test ## One suite's short and long tests: SUITE=upgrade, chart, upstream, ...; SEED= and COUNT= vary random cases
-	@$(ENV); recorded "make e2e $(MAKEOVERRIDES)" xtask/test.sh suite "$(SUITE)"
+	@$(ENV); recorded "make e2e $(filter-out ONLY=%,$(MAKEOVERRIDES))$${ONLY:+ ONLY=$${ONLY//|/ or }}" xtask/test.sh suite "$(SUITE)"
 
 conformance: root setup-test ## Upstream's own suite against a lab, or with ROOTLESS=1 a rootless cluster: LABELS=, FOCUS=, SKIP=, CONTENT=json, PROCS=, NAT=1, CILIUM=, LOOK=1
 	@xtask/setup/packages.sh conformance
